@@ -1,5 +1,7 @@
-//! Addresses and node ports of Services. Each is an object of its own in the store, and making it is the allocation: two servers cannot both
-//! make the same one. Addresses are IPAddress objects, as upstream has them; node ports are objects that are not served.
+//! Allocation of cluster IPs and node ports.
+//!
+//! Each allocation is an object in the store, and creating that object allocates it, so two servers cannot allocate the same value. Cluster
+//! IPs are IPAddress objects, as upstream. Node ports are internal objects that the API does not serve.
 
 mod allocations;
 mod default_range;
@@ -23,9 +25,9 @@ use tricorn_registry::{Beside, StoredResource, WriteOptions};
 
 pub(crate) use allocations::HeldAllocations;
 
-/// When others are faster, another random address is tried this often.
+/// How many random addresses are tried when other requests keep winning the race.
 const MAX_RANDOM_ATTEMPTS: usize = 256;
-/// Names the Service that holds an allocation, beside its parentRef, so that a new Service of the same name does not inherit it.
+/// The label with the owning Service's UID. `parentRef` has only the name, and a new Service of that name must not inherit the allocation.
 const OWNER_LABEL: &str = "tricorn.dev/service-uid";
 
 /// The settings of the allocator. The fields are those of `ApiServerConfig`.
@@ -67,12 +69,12 @@ impl ServiceAllocator {
         }
     }
 
-    /// The first address: the API's own.
+    /// The first address of the configured range, which belongs to the `kubernetes` Service.
     pub(crate) fn first(&self) -> Ipv4Addr {
         self.block.first()
     }
 
-    /// The allocations behind what a Service says that it uses.
+    /// The allocations that a Service's spec refers to.
     fn of(&self, service: &Value) -> Vec<Allocation> {
         let addresses = service_spec::used_addresses(service).into_iter().map(|name| Allocation::new(&self.addresses, name));
         let ports = service_spec::used_ports(service).into_iter().map(|port| Allocation::new(&self.ports, port.to_string()));
@@ -80,12 +82,12 @@ impl ServiceAllocator {
     }
 }
 
-/// Keeps in order what there is to give and what is written down as taken, for as long as the server runs.
+/// Maintains the default ServiceCIDR and repairs allocations. Runs until shutdown.
 pub(crate) async fn repair(allocator: Arc<ServiceAllocator>) {
     tokio::join!(default_range::maintain(allocator.clone()), release::repair(allocator));
 }
 
-/// Each of `numbers` once. The first `chosen` of them are for people who choose, and come last; both parts begin at a random place.
+/// Yields each of `numbers` once. The first `reserved` are meant for explicit requests and come last. Both parts start at a random offset.
 fn random_order(numbers: Range<u32>, reserved: u32) -> impl Iterator<Item = u32> {
     let middle = numbers.start + reserved;
     let parts = [middle..numbers.end, numbers.start..middle].into_iter().filter(|part| !part.is_empty());
@@ -100,8 +102,10 @@ fn is_service(target: Target<'_>) -> bool {
 }
 
 impl ServiceAllocator {
-    /// Gives a Service the address and ports that it needs and does not have. What is in `held` was made by an earlier attempt of the same request and
-    /// is used again. What is made stays in `held`, after a refusal too: giving it back is for whoever knows the end of the request.
+    /// Fills in the cluster IP and node ports that a Service needs and lacks. Does nothing for other resources.
+    ///
+    /// Allocations in `held` from an earlier attempt are reused. New ones are added to `held` even if this fails; the caller releases them
+    /// once it knows the request's outcome.
     pub(crate) async fn allocate(
         &self,
         write: ServiceWrite<'_>,
@@ -114,12 +118,12 @@ impl ServiceAllocator {
         }
         let uid = object_meta::text(new, "uid");
         if held.owner() != uid {
-            // The last attempt was on an earlier Service of this name, whose uid is in what was made for it.
+            // The previous attempt was for an older Service of this name, and its allocations carry that UID.
             self.release_all(held).await;
         }
         held.begin(uid, old.map(|old| self.of(old)).unwrap_or_default());
         service_spec::carry_over(old, new);
-        // Boxed, or the writes of all other kinds would carry the room that these need.
+        // Boxed, to keep the future small for writes of all other kinds.
         Box::pin(self.allocate_address(write, old, new, held)).await?;
         Box::pin(self.allocate_ports(write, old, new, held)).await
     }
@@ -131,7 +135,7 @@ impl ServiceAllocator {
         new: &mut Value,
         held: &mut HeldAllocations,
     ) -> Result<(), Status> {
-        // What makes no sense is for the validation to refuse.
+        // Validation rejects an inconsistent spec.
         if !service_spec::needs_address(new) || service_spec::has_inconsistent_addresses(old, new) {
             return Ok(());
         }
@@ -161,11 +165,11 @@ impl ServiceAllocator {
         let is_free =
             |address: &Ipv4Addr| Some(*address) != self.config.cluster_dns && taken.get(&addresses.key("", &address.to_string())).is_none();
         for _ in 0..MAX_RANDOM_ATTEMPTS {
-            let Some(free) = self.find_in_ready_ranges(|open| candidates(&open.block).find(is_free)).await? else { break };
+            let Some(free) = self.find_in_ready_ranges(|range| candidates(&range.block).find(is_free)).await? else { break };
             let free = free.to_string();
             match self.take_address(write, new, &free, held).await {
                 Ok(()) => return Ok(free),
-                // Somebody was faster, or the ServiceCIDR is to go.
+                // Another request took the address, or the ServiceCIDR is being deleted.
                 Err(err) if err.code() == 422 => {}
                 Err(err) => return Err(err),
             }
@@ -187,7 +191,7 @@ impl ServiceAllocator {
             ));
         }
         let range_is_ready = || async {
-            let condition = self.find_in_ready_ranges(|open| open.block.contains(address).then(|| open.condition(&self.ranges))).await?;
+            let condition = self.find_in_ready_ranges(|range| range.block.contains(address).then(|| range.condition(&self.ranges))).await?;
             condition.ok_or_else(|| invalid("the provided network does not match the current range"))
         };
         let object = ip_address(target.namespace, target.name, object_meta::text(new, "uid"), wanted);
@@ -197,8 +201,8 @@ impl ServiceAllocator {
         }
     }
 
-    /// Makes one allocation, unless an earlier attempt of the request has made it; "already exists" when somebody else has it. `beside` says what it
-    /// depends on.
+    /// Creates one allocation, unless an earlier attempt of this request did. Fails with `AlreadyExists` if it is taken. `conditions`
+    /// returns the transaction's other preconditions.
     async fn take<F, Fut>(
         &self,
         write: ServiceWrite<'_>,
@@ -224,7 +228,7 @@ impl ServiceAllocator {
     }
 }
 
-/// The object that says which Service has an address.
+/// Builds the IPAddress that records a Service's cluster IP.
 fn ip_address(namespace: &str, name: &str, uid: &str, address: &str) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "IPAddress",

@@ -1,4 +1,4 @@
-//! Which custom kinds this server serves, and how far that has come.
+//! CustomResourceDefinitions: keeps the handler table in sync with the CRDs, and runs their controller.
 
 pub(crate) mod controller;
 mod naming;
@@ -12,12 +12,13 @@ use naming::{CrdNaming, resolve_names};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tricorn_meta::{Reason, Status, StatusDetails};
 use tricorn_registry::{Object, Predicate, Version};
 
-/// A request waits so long for the crd_resource, and then goes by those that are known.
+/// How long a request waits for the CRDs to sync before it uses the known ones.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The custom resources that this server serves.
@@ -28,6 +29,8 @@ pub(crate) struct CustomResources {
     served: Mutex<HashMap<String, ServedCrd>>,
     /// The revision of the CRDs that the handlers reflect; 0 before the first sync.
     pub revision: watch::Sender<i64>,
+    /// Whether a failure of the watch has been logged and its recovery has not.
+    is_failing: AtomicBool,
 }
 
 struct ServedCrd {
@@ -38,34 +41,44 @@ struct ServedCrd {
 
 impl CustomResources {
     pub(crate) fn new(pipeline: Arc<WritePipeline>) -> Self {
-        Self { storage: pipeline.storage.clone(), pipeline, served: Mutex::default(), revision: watch::Sender::default() }
+        Self {
+            storage: pipeline.storage.clone(),
+            pipeline,
+            served: Mutex::default(),
+            revision: watch::Sender::default(),
+            is_failing: AtomicBool::new(false),
+        }
     }
 
-    /// Whether a kind that is not served can be said not to be there.
+    /// Whether the CRDs have synced once. Before that, a missing handler does not mean that the resource does not exist.
     pub(crate) fn is_ready(&self) -> bool {
         *self.revision.borrow() > 0
     }
 
-    /// Waits for the endpoints to be as fresh as `version` says, as far as the store can tell. Refuses while no definition has been read: who is told
-    /// that a kind is not there takes its objects for gone.
+    /// Waits, for a limited time, until the handlers are as fresh as `version`.
+    ///
+    /// Fails with 503 before the first sync, because a client that gets 404 for a resource concludes that its objects are gone.
     pub(crate) async fn wait_for_sync(&self, version: Version) -> Result<(), Status> {
         let known = async {
             let revision = self.storage.registry.revision(&crd_resource(), version).await.ok()?;
             self.revision.subscribe().wait_for(|at| *at >= revision).await.ok().map(drop)
         };
         if self.storage.registry.store().leadership().borrow().leader.is_some() {
-            let _maybe_behind = tokio::time::timeout(SYNC_TIMEOUT, known).await;
+            let _timed_out = tokio::time::timeout(SYNC_TIMEOUT, known).await;
         }
         let why = "the request has been made before all known HTTP paths have been installed, please try again";
         let later = || Some(StatusDetails { retry_after_seconds: 1, ..StatusDetails::default() });
         if self.is_ready() { Ok(()) } else { Err(Status::custom(503, Reason::ServiceUnavailable, why, later())) }
     }
 
-    /// Keeps the endpoints in step with the crd_resource, until their watch breaks.
+    /// Keeps the handlers in sync with the CRDs until the watch fails.
     async fn sync_handlers(&self) -> Result<(), Status> {
         loop {
             let (all, revision, mut changes) =
                 self.storage.registry.watch_list(&crd_resource(), None, Version::Any, Predicate::all()).await?;
+            if self.is_failing.swap(false, Ordering::Relaxed) {
+                tracing::info!("the watch of CustomResourceDefinitions recovered");
+            }
             self.publish(&resolve_names(&all), revision);
             self.revision.send_replace(revision);
             while let Some(progress) = Some(changes.next().await?).filter(|batch| batch.events.is_empty()) {
@@ -74,8 +87,8 @@ impl CustomResources {
         }
     }
 
-    /// Serves what the definitions of a revision define, as soon as nobody else can have their names. One that is on its way out is served until its
-    /// objects are gone. Those that have not changed keep their endpoints, with all that has been made of their schemas.
+    /// Installs the handlers for the CRDs at `revision`. A CRD is served once its names are free of conflicts, and until it is gone.
+    /// Unchanged CRDs keep their handlers, and with them their compiled schemas.
     fn publish(&self, results: &[CrdNaming<'_>], revision: i64) {
         let mut served = self.served.lock();
         let (mut before, mut custom, mut retired) = (std::mem::take(&mut *served), Vec::new(), Vec::new());
@@ -97,7 +110,7 @@ impl CustomResources {
             stored_handler(&self.storage.handlers.load(), &gone.crd).inspect(|handler| self.storage.registry.forget(&handler.stored));
             retired.push((gone.retirement, revision));
         }
-        // Last, so that who watches again finds the new ones.
+        // End the old watches last, so that clients which reconnect get the new handlers.
         for (retirement, last) in retired {
             retirement.send_replace(last);
         }

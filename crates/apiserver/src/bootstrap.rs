@@ -1,5 +1,7 @@
-//! What every cluster has from its start: namespaces, roles, priority classes, flow schemas, APIServices, the Service `kubernetes` with all servers behind it, a Lease
-//! for each of them. Every server makes what is missing; making it twice does no harm.
+//! The objects that every cluster has: system namespaces, roles, priority classes, flow control objects, APIServices, the `kubernetes`
+//! Service with its endpoints, and a Lease for each server.
+//!
+//! Every server creates what is missing. Doing so is idempotent.
 
 mod api_services;
 mod endpoints;
@@ -30,16 +32,16 @@ use tricorn_meta::{GroupVersionKind, Status, UserInfo};
 use tricorn_registry::Object;
 use tricorn_schema::catalog;
 
-/// Objects that are looked at or made at once. There are nearly two hundred, and a server is not ready before it has seen to them.
+/// Objects reconciled concurrently. There are nearly two hundred, and the server is not ready before it has tried them all.
 const MAX_CONCURRENT_WRITES: usize = 16;
 
-/// Pause before what failed is tried again.
+/// The delay before a failed attempt is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// How often objects of flow control that have been deleted or changed are put right.
+/// How often deleted or changed flow control objects are restored.
 const FLOW_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The same for the system's namespaces and the Service `kubernetes`.
+/// How often the system namespaces and the `kubernetes` Service are restored.
 const ESSENTIAL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The settings that bootstrap objects depend on. All but `service_address` are fields of `ApiServerConfig`.
@@ -95,14 +97,15 @@ async fn ensure_all(bootstrap: Arc<Bootstrap>) {
         let mut failed = ensure_each(&bootstrap, namespaces).await;
         let missing = !failed.is_empty();
         failed.extend(ensure_each(&bootstrap, rest).await);
-        // A new cluster has all of them then. An older one serves without those that this release has brought: its store may be full.
+        // Only the namespaces gate readiness. An upgraded cluster whose store is full must be able to serve without the objects that this
+        // release adds.
         if !missing {
             bootstrap.is_ready.store(true, Ordering::Relaxed);
         }
         if failed.is_empty() {
-            tracing::info!(objects = wanted.len(), "all bootstrap objects are there");
+            tracing::info!(objects = wanted.len(), "bootstrap objects are up to date");
             if let Err(error) = obsolete::remove_all(&bootstrap).await {
-                tracing::debug!(%error, "what an earlier release made stays for now");
+                tracing::debug!(%error, "failed to delete obsolete flow control objects");
             }
             return;
         }
@@ -111,13 +114,13 @@ async fn ensure_all(bootstrap: Arc<Bootstrap>) {
     }
 }
 
-/// Makes objects that do not depend on each other; those that have failed.
+/// Ensures objects that do not depend on each other, and returns those that failed.
 async fn ensure_each<'a>(bootstrap: &Bootstrap, objects: Vec<&'a Value>) -> Vec<&'a Value> {
     let mut failed = Vec::new();
     for some in objects.chunks(MAX_CONCURRENT_WRITES) {
         for (object, made) in some.iter().zip(join_all(some.iter().map(|object| ensure(bootstrap, object, updated))).await) {
             if let Err(error) = made {
-                tracing::debug!(kind = %object["kind"], name = %object["metadata"]["name"], %error, "a bootstrap object could not be made yet");
+                tracing::debug!(kind = %object["kind"], name = %object["metadata"]["name"], %error, "failed to reconcile a bootstrap object");
                 failed.push(*object);
             }
         }
@@ -125,7 +128,7 @@ async fn ensure_each<'a>(bootstrap: &Bootstrap, objects: Vec<&'a Value>) -> Vec<
     failed
 }
 
-/// Puts these right again and again.
+/// Restores `objects` at every `interval`.
 async fn reconcile_periodically(bootstrap: Arc<Bootstrap>, objects: Vec<Value>, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
@@ -139,12 +142,12 @@ async fn reconcile(bootstrap: &Bootstrap, objects: &[Value]) {
     }
 }
 
-/// The server itself as a user.
+/// The request context of the server's own writes.
 fn context() -> RequestContext {
     RequestContext::internal(UserInfo::new("system:apiserver", ["system:masters", "system:authenticated"]))
 }
 
-/// Where objects of the same built-in kind are served.
+/// The handler for the object's built-in kind.
 fn handler_of(bootstrap: &Bootstrap, object: &Value) -> Result<Arc<ResourceHandler>, Status> {
     let kind = GroupVersionKind::of(object);
     let handler =
@@ -152,7 +155,8 @@ fn handler_of(bootstrap: &Bootstrap, object: &Value) -> Result<Arc<ResourceHandl
     handler.ok_or_else(|| Status::internal(format_args!("{kind} is not served")))
 }
 
-/// Makes an object, or brings the one that is there up to date. `updated` is shown both, and says what that is to be unless it stays as it is.
+/// Creates an object or updates the existing one. `updated` gets the existing and the wanted object, and returns the new one or `None` for
+/// no change.
 async fn ensure(
     bootstrap: &Bootstrap,
     wanted: &Value,
@@ -179,7 +183,7 @@ async fn ensure(
     }
 }
 
-/// For [`make`]: these fields are as they are wanted, and all others stay.
+/// An update function for [`ensure`] that resets these top-level fields and keeps all others.
 fn fields(names: &[&str]) -> impl Fn(&Value, &Value) -> Option<Value> {
     |existing, wanted| {
         let mut next = existing.clone();
@@ -199,7 +203,7 @@ async fn remove(bootstrap: &Bootstrap, object: &Object) -> Result<(), Status> {
     }
 }
 
-/// The object that is there with what it lacks; `None` if it lacks nothing, or is left as it is.
+/// The update function for bootstrap objects. Only flow control objects and RBAC objects are ever updated.
 fn updated(existing: &Value, wanted: &Value) -> Option<Value> {
     if defaults::is_flow_control_object(wanted) {
         return defaults::update(existing, wanted);
@@ -217,7 +221,7 @@ mod tests {
     use serde_json::json;
 
     #[tokio::test]
-    async fn flow_schemas_that_were_deleted_or_changed_are_put_right() {
+    async fn deleted_or_changed_flow_schemas_are_restored() {
         let api = TestApi::start().await;
         reconcile(&api.server.bootstrap, &defaults::all()).await;
         let [deleted, changed] = ["probes", "system-nodes"].map(|name| format!("/apis/{}/v1/flowschemas/{name}", flowcontrol::GROUP));
@@ -231,7 +235,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_no_cluster_can_do_without_comes_back() {
+    async fn essential_objects_are_restored() {
         let api = TestApi::start().await;
         for _ in 0..2 {
             reconcile(&api.server.bootstrap, &objects::essential(&api.server.bootstrap)).await;

@@ -1,4 +1,4 @@
-//! What a handler knows of the request beside its body.
+//! The per-request state that filters and handlers share.
 
 use crate::audit::Record;
 use crate::http::{Query, RequestInfo};
@@ -8,18 +8,18 @@ use std::sync::Arc;
 use tricorn_meta::UserInfo;
 use tricorn_registry::WriteOptions;
 
-/// No answer has more warnings than this.
+/// The limit on `Warning` headers in a response.
 const MAX_WARNINGS: usize = 32;
 
-/// What a handler knows of the request beside its body.
+/// Everything about a request except its body.
 pub(crate) struct RequestContext {
     pub user: Arc<UserInfo>,
     pub info: RequestInfo,
     pub query: Query,
     pub headers: HeaderMap,
-    /// Writes happen in this term or not at all.
+    /// If set, writes commit only while this Raft term is current.
     pub fence: Option<u64>,
-    /// What is to be written down of it, if anything is.
+    /// The audit record, if the policy selects this request.
     pub audit: Option<Box<Record>>,
     warnings: Mutex<Vec<String>>,
 }
@@ -29,7 +29,7 @@ impl RequestContext {
         Self { user, info, query, headers, fence, audit: None, warnings: Mutex::default() }
     }
 
-    /// A request that the server makes to itself.
+    /// The context for a write that the server makes on its own.
     pub(crate) fn internal(user: UserInfo) -> Self {
         Self::new(Arc::new(user), RequestInfo::default(), Query::default(), HeaderMap::new(), None)
     }
@@ -38,12 +38,12 @@ impl RequestContext {
         self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
     }
 
-    /// Whether parts of an object are to be changed, wherever the rest of it comes from.
+    /// Whether the request is a patch or an apply.
     pub(crate) fn is_patch(&self) -> bool {
         self.info.verb == "patch"
     }
 
-    /// A text for a `Warning` header of the answer; the same text is sent once.
+    /// Adds a `Warning` header to the response. Duplicates are dropped.
     pub(crate) fn warn(&self, text: impl Into<String>) {
         let (text, mut warnings) = (text.into(), self.warnings.lock());
         if warnings.len() < MAX_WARNINGS && !warnings.contains(&text) {
@@ -51,7 +51,7 @@ impl RequestContext {
         }
     }
 
-    /// Tells the request's audit record something, if it has one.
+    /// Calls `update` with the audit record, if there is one.
     pub(crate) fn with_audit(&self, update: impl FnOnce(&Record)) {
         if let Some(record) = &self.audit {
             update(record);

@@ -1,4 +1,4 @@
-//! What there is: `/api`, `/apis` and below, in the old form and aggregated.
+//! API discovery: `/api`, `/apis` and the paths below them, in the legacy and the aggregated format.
 
 pub(crate) mod openapi;
 
@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use tricorn_meta::Status;
 use tricorn_schema::discovery;
 
-/// What the aggregated document is called in its two encodings.
+/// The media types of the aggregated discovery document.
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 const AGGREGATED_PROTOBUF: &str = "application/vnd.kubernetes.protobuf;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
@@ -25,11 +25,11 @@ pub(crate) fn serve(handlers: &HandlerTable, address: &str, context: &RequestCon
     match parts.as_slice() {
         ["api"] | ["apis"] => {
             let core = parts == ["api"];
-            let form = media::negotiate(context.header(ACCEPT), Offer::Discovery)?;
+            let format = media::negotiate(context.header(ACCEPT), Offer::Discovery)?;
             let groups: Vec<_> = groups.into_iter().filter(|(group, _)| group.is_empty() == core).collect();
-            if form.view == View::Discovery {
+            if format.view == View::Discovery {
                 let document = discovery::aggregated(&groups, handlers.resources());
-                let (media, bytes) = if form.encoding == Encoding::Protobuf {
+                let (media, bytes) = if format.encoding == Encoding::Protobuf {
                     (AGGREGATED_PROTOBUF, tricorn_schema::protobuf::encode(&document).map_err(Status::internal)?)
                 } else {
                     (AGGREGATED, serde_json::to_vec(&document).map_err(Status::internal)?)
@@ -55,7 +55,7 @@ pub(crate) fn serve(handlers: &HandlerTable, address: &str, context: &RequestCon
     }
 }
 
-/// The answer to a path that leads nowhere, below a group that is built in, or that at most definitions know: upstream's router has only the first.
+/// The response for an unknown path. As upstream, it is a Status below a built-in group and plain text elsewhere.
 pub(crate) fn not_found(group: &str) -> HandlerResult {
     let is_builtin = tricorn_schema::catalog().resources().any(|resource| resource.group == group);
     if is_builtin { Err(Status::path_not_found()) } else { Ok(respond::page_not_found()) }
@@ -68,7 +68,7 @@ fn resources(context: &RequestContext, handlers: &HandlerTable, group: &str, ver
     respond::value(context, StatusCode::OK, &discovery::api_resource_list(group, version, handlers.resources()))
 }
 
-/// `/`: all paths.
+/// The body of `/`: a list of all paths.
 pub(crate) fn root(handlers: &HandlerTable) -> Value {
     let mut paths = vec!["/.well-known/openid-configuration".to_owned(), "/api".to_owned(), "/api/v1".to_owned(), "/apis".to_owned()];
     for (group, versions) in handlers.groups().iter().filter(|(group, _)| !group.is_empty()) {
@@ -82,12 +82,12 @@ pub(crate) fn root(handlers: &HandlerTable) -> Value {
     json!({"paths": paths})
 }
 
-/// A short name for a document's contents.
+/// A content hash for ETags and URLs.
 fn hash(bytes: &[u8]) -> String {
     data_encoding::HEXUPPER.encode(&Sha256::digest(bytes))
 }
 
-/// A document whose forms have a tag in common: it is only answered to who does not know that.
+/// Adds `tag` as the ETag, which all encodings of a document share. Returns 304 instead if `If-None-Match` has it.
 fn with_etag(context: &RequestContext, tag: &str, respond: impl FnOnce() -> HandlerResult) -> HandlerResult {
     let tag = format!("\"{tag}\"");
     let is_known = context.header(IF_NONE_MATCH).split(',').any(|known| known.trim().trim_start_matches("W/") == tag);

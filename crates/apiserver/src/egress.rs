@@ -1,7 +1,7 @@
 //! Outgoing connections to kubelets, pods and Services.
 //!
-//! A caller first resolves an [`Upstream`], and then either sends a request of its own or forwards a client's. Pods are reached through a tunnel
-//! that their kubelet provides, so servers need no route to the pod network.
+//! A caller first resolves an [`Upstream`], and then either sends a request of its own or forwards a client's. Pods are reached through a
+//! tunnel that their kubelet provides, so servers need no route to the pod network.
 
 mod forward;
 mod resolve;
@@ -109,7 +109,7 @@ pub(crate) async fn until_cancelled(stop: CancellationToken, work: impl Future<O
     }
 }
 
-/// Adds TLS, if the other side speaks it.
+/// Adds TLS if the upstream uses it, and checks the certificate's common name.
 async fn add_tls(stream: Box<dyn Stream>, upstream: &Upstream) -> Result<Box<dyn Stream>, String> {
     let Some(config) = upstream.tls.clone() else { return Ok(stream) };
     let name = ServerName::try_from(upstream.host.clone()).map_err(|error| error.to_string())?;

@@ -1,4 +1,4 @@
-//! Stages of the filter chain that need no module of their own. `server::chain` puts them in order with authentication, audit and authorization.
+//! The smaller stages of the filter chain. `server::chain` puts them in order with authentication, audit and authorization.
 
 pub(crate) mod cors;
 pub(crate) mod impersonation;

@@ -1,5 +1,6 @@
-//! API Priority and Fairness: when more is asked than a server has seats for, FlowSchemas sort requests into priority levels and flows, and neither a
-//! level nor a flow can crowd out another.
+//! API Priority and Fairness.
+//!
+//! FlowSchemas sort requests into priority levels and flows. Under overload, no level or flow can starve another of the server's seats.
 
 pub(crate) mod defaults;
 mod dispatcher;
@@ -29,36 +30,36 @@ use tricorn_registry::StoredResource;
 
 /// The group of FlowSchemas and PriorityLevelConfigurations.
 pub(crate) const GROUP: &str = "flowcontrol.apiserver.k8s.io";
-/// Objects that flow control cannot do without: their specs are the server's, and count also while they are not stored.
+/// The objects whose specs cannot be changed. They apply even while they are not stored.
 pub(crate) const MANDATORY: [&str; 2] = ["exempt", "catch-all"];
-/// Where a server shows its priority levels.
+/// The debug endpoint that lists the priority levels.
 pub(crate) const DUMP_PATH: &str = "/debug/api_priority_and_fairness/dump_priority_levels";
 
 const SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 const LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
 
-/// The flow control of one server.
+/// Classifies, queues and dispatches the requests of one server.
 pub(crate) struct FlowController {
     seats: usize,
-    /// In the order in which they are tried.
+    /// In matching order.
     classes: ArcSwap<Vec<Arc<FlowClass>>>,
     dispatcher: Mutex<Dispatcher<oneshot::Sender<()>>>,
     metrics: Metrics,
 }
 
-/// A FlowSchema whose priority level is there.
+/// A FlowSchema whose priority level exists.
 pub(crate) struct FlowClass {
     name: String,
     spec: flow_schema::Spec,
     level: Arc<str>,
     is_exempt: bool,
-    /// Of the schema and of the level. Answers do not tell their names, since anybody gets them.
+    /// The UIDs of the schema and the level. Responses carry these instead of the names, because any client sees them.
     uids: [HeaderValue; 2],
     series: OnceLock<Series>,
 }
 
 impl FlowClass {
-    /// Says in an answer what its request was taken for.
+    /// Adds the response headers that identify the FlowSchema and the priority level.
     pub(crate) fn mark(&self, headers: &mut HeaderMap) {
         for (name, uid) in [SCHEMA_UID, LEVEL_UID].into_iter().zip(&self.uids) {
             headers.insert(name, uid.clone());
@@ -67,14 +68,14 @@ impl FlowClass {
 }
 
 impl FlowController {
-    /// With so many seats, and the objects that every cluster begins with until it is told others.
+    /// Starts with the default configuration.
     pub(crate) fn new(seats: usize) -> Arc<Self> {
         let flow = Self { seats, classes: ArcSwap::default(), dispatcher: Mutex::default(), metrics: Metrics::new() };
         flow.configure(defaults::all());
         Arc::new(flow)
     }
 
-    /// Goes by these FlowSchemas and PriorityLevelConfigurations from now on.
+    /// Replaces the FlowSchemas and PriorityLevelConfigurations.
     pub(crate) fn configure(&self, objects: Vec<Value>) {
         let mandatory = defaults::all().into_iter().filter(|object| MANDATORY.contains(&object_meta::text(object, "name")));
         let (mut levels, mut schemas) = (BTreeMap::<Arc<str>, Value>::new(), BTreeMap::new());
@@ -87,21 +88,21 @@ impl FlowController {
             levels.iter().map(|(name, level)| (name.clone(), LevelConfig::new(&level["spec"], self.seats, shares))).collect();
         let class = |(name, schema): (&Arc<str>, &Value)| {
             let spec = flow_schema::Spec::deserialize(&schema["spec"]);
-            let spec = spec.inspect_err(|error| tracing::warn!(%name, %error, "a FlowSchema cannot be read, and is left out")).ok()?;
+            let spec = spec.inspect_err(|error| tracing::warn!(%name, %error, "ignoring an invalid FlowSchema")).ok()?;
             let (level, limit) = limits.get_key_value(spec.priority_level_configuration.name.as_str())?;
             let uid = |object| HeaderValue::from_str(object_meta::text(object, "uid")).unwrap_or(HeaderValue::from_static(""));
             let (name, uids) = (name.to_string(), [uid(schema), uid(levels.get(level)?)]);
             Some(Arc::new(FlowClass { name, spec, level: level.clone(), is_exempt: limit.is_exempt, uids, series: OnceLock::new() }))
         };
         let mut classes: Vec<_> = schemas.iter().filter_map(class).collect();
-        // Among equals the order of their names stays.
+        // The sort is stable, so equal precedences stay ordered by name.
         classes.sort_by_key(|class| class.spec.matching_precedence);
         let dispatched = self.dispatcher.lock().configure(&limits);
         self.classes.store(Arc::new(classes));
         wake(dispatched);
     }
 
-    /// The first schema that a request matches; `catch-all` for one that matches none.
+    /// Returns the first matching FlowSchema, or `catch-all`.
     pub(crate) fn classify(&self, user: &UserInfo, info: &RequestInfo) -> Option<Arc<FlowClass>> {
         let classes = self.classes.load();
         classes
@@ -111,7 +112,7 @@ impl FlowController {
             .cloned()
     }
 
-    /// So many seats for a request, or fewer if its level is small, after a wait of `patience` at most. `None`: it is turned away.
+    /// Waits up to `timeout` for `width` seats, or for fewer in a small level. Returns `None` if the request is rejected.
     pub(crate) async fn enter(
         self: &Arc<Self>,
         class: &Arc<FlowClass>,
@@ -130,7 +131,7 @@ impl FlowController {
             };
             let (arrival, dispatched) = {
                 let mut dispatcher = self.dispatcher.lock();
-                // It may be its turn at once, where another waits for more seats than are free.
+                // Dispatch right away: this request may fit where the one ahead of it needs more seats than are free.
                 (dispatcher.arrive(&class.level, flow, width, &mut waker), dispatcher.dispatch_waiting())
             };
             wake(dispatched);
@@ -143,12 +144,12 @@ impl FlowController {
         Some(seats)
     }
 
-    /// Its part of `/metrics`.
+    /// Registers the flow control metrics.
     pub(crate) fn register(&self, all: &mut Registry) {
         self.metrics.register(all, self.dispatcher.lock().levels().map(|(name, level)| (name, level.limit)));
     }
 
-    /// What each priority level is doing, under kube-apiserver's headings. Exempt ones keep no account.
+    /// The state of each priority level, with kube-apiserver's column names. Exempt levels track no requests.
     pub(crate) fn dump(&self) -> String {
         let mut text = "PriorityLevelName, ActiveQueues, IsIdle, IsQuiescing, WaitingRequests, ExecutingRequests\n".to_owned();
         for (name, level) in self.dispatcher.lock().levels() {
@@ -159,25 +160,25 @@ impl FlowController {
     }
 }
 
-/// Who has gone meanwhile gives the seats back by itself.
+/// Wakes dispatched requests. One that was cancelled meanwhile returns its seats when it is dropped.
 fn wake(dispatched: Vec<oneshot::Sender<()>>) {
     for waker in dispatched {
         let _gone = waker.send(());
     }
 }
 
-/// What a request has of its server, until it is dropped.
+/// The seats of a request. Dropping this releases them.
 pub(crate) struct Seats {
     flow: Arc<FlowController>,
     class: Arc<FlowClass>,
-    /// None where the level is exempt.
+    /// `None` in an exempt level.
     ticket: Option<Ticket>,
     state: SeatState,
 }
 
 enum SeatState {
     Refused,
-    /// With the reason that it is counted under if it gets no further.
+    /// With the reason to report if the request is dropped in this state.
     Queued(Instant, RejectReason),
     Executing {
         since: Instant,
@@ -186,7 +187,7 @@ enum SeatState {
 }
 
 impl Seats {
-    /// Whether they are only counted, and taken from nobody.
+    /// Whether the request is exempt, so that its seats are only counted in metrics.
     pub(crate) fn is_exempt(&self) -> bool {
         self.ticket.is_none()
     }
@@ -251,7 +252,7 @@ impl Drop for Seats {
     }
 }
 
-/// Keeps a server's flow control to what is stored.
+/// Keeps the configuration in sync with the stored FlowSchemas and PriorityLevelConfigurations.
 pub(crate) async fn follow(flow: Arc<FlowController>, registry: tricorn_registry::Registry) {
     let caches =
         ["flowschemas", "prioritylevelconfigurations"].map(|plural| registry.cache(&StoredResource::builtin(GROUP, plural, false)));

@@ -1,4 +1,6 @@
-//! A resource in one served version: what the handlers know of a kind. Everything here is data; built-in and custom resources differ in where it came from.
+//! [`ResourceHandler`]: the schema, strategy and storage location of one resource in one version.
+//!
+//! Handlers do no I/O. Built-in and custom resources differ only in where their data comes from.
 
 pub(crate) mod conversion;
 pub(crate) mod custom;
@@ -22,7 +24,7 @@ use tricorn_meta::{GroupVersionKind, GroupVersionResource, Timestamp, gvk};
 use tricorn_registry::StoredResource;
 use tricorn_schema::{Node, Resource};
 
-/// Where the replicas of a kind are.
+/// The field paths behind the scale subresource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ScalePaths {
     pub spec_replicas: Vec<String>,
@@ -30,13 +32,13 @@ pub(crate) struct ScalePaths {
     pub selector: Option<Vec<String>>,
 }
 
-/// Where the kind's schema is.
+/// Where the schema comes from.
 enum Source {
     Builtin(Node<'static>),
     Custom(Arc<CustomKind>),
 }
 
-/// A resource in one served version.
+/// Describes one served version of a resource.
 pub(crate) struct ResourceHandler {
     pub group: String,
     pub version: String,
@@ -96,12 +98,12 @@ impl ResourceHandler {
         matches!(self.source, Source::Builtin(_))
     }
 
-    /// Whether it is this resource, in whichever version.
+    /// Whether this is the given resource, in any version.
     pub(crate) fn is(&self, group: &str, plural: &str) -> bool {
         self.group == group && self.plural == plural
     }
 
-    /// The custom kind that it is a version of.
+    /// The custom resource's details, or `None` for a built-in one.
     pub(crate) fn custom_kind(&self) -> Option<&CustomKind> {
         match &self.source {
             Source::Builtin(_) => None,
@@ -109,7 +111,7 @@ impl ResourceHandler {
         }
     }
 
-    /// Whether objects are served by this verb, whatever discovery says.
+    /// Whether the verb is served. For a terminating CRD this includes verbs that discovery omits.
     pub(crate) fn has_verb(&self, verb: &str) -> bool {
         if self.is_builtin() { self.resource.has_verb(verb) } else { VERBS.contains(&verb) }
     }
@@ -130,7 +132,7 @@ impl ResourceHandler {
         }
     }
 
-    /// What OpenAPI says of it is made of this, if it is a custom kind.
+    /// The input for a custom resource's OpenAPI documents.
     pub(crate) fn published(&self) -> Option<tricorn_schema::openapi::Custom<'_>> {
         self.custom_kind().map(CustomKind::published)
     }

@@ -1,4 +1,4 @@
-//! `/healthz`, `/livez`, `/readyz`: one line a check.
+//! `/healthz`, `/livez` and `/readyz`.
 
 use crate::codec::respond;
 use crate::context::RequestContext;
@@ -6,14 +6,14 @@ use crate::http::HandlerResult;
 use crate::metrics::Metrics;
 use http::StatusCode;
 
-/// One check and what it says.
+/// A check's name, and whether it passes.
 pub(crate) type Check = (&'static str, bool);
 
 fn live_checks() -> Vec<Check> {
     vec![("ping", true), ("log", true)]
 }
 
-/// Whether the path is one of these.
+/// Whether the path is a health endpoint or a check below one.
 pub(crate) fn is_health_path(path: &str) -> bool {
     probe(path).is_some()
 }
@@ -39,7 +39,7 @@ pub(crate) fn serve(context: &RequestContext, metrics: &Metrics, ready_checks: i
     Ok(respond::text(code, if is_healthy && !verbose { "ok".to_owned() } else { report }))
 }
 
-/// A check by its own path.
+/// Serves a single check.
 fn one(name: &str, checks: &[Check]) -> HandlerResult {
     match checks.iter().find(|(known, _)| *known == name) {
         None => Ok(respond::page_not_found()),
@@ -48,7 +48,7 @@ fn one(name: &str, checks: &[Check]) -> HandlerResult {
     }
 }
 
-/// Whether all that are not excluded pass, and a line for each.
+/// Returns whether all checks that are not excluded pass, and the verbose report.
 fn report(probe: &str, checks: &[Check], excluded: &[String]) -> (bool, String) {
     let (mut report, mut is_healthy) = (String::new(), true);
     for (name, passes) in checks {
@@ -59,7 +59,7 @@ fn report(probe: &str, checks: &[Check], excluded: &[String]) -> (bool, String) 
         is_healthy &= passes;
         report += &if *passes { format!("[+]{name} ok\n") } else { format!("[-]{name} failed: reason withheld\n") };
     }
-    // Anybody may ask, and is not to get a long answer.
+    // Unauthenticated clients can call this, so the response must stay small.
     let unknown = excluded.iter().filter(|name| !checks.iter().any(|(known, _)| known == name)).take(16);
     let unknown: Vec<String> = unknown.map(|name| format!("{:?}", name.chars().take(128).collect::<String>())).collect();
     if !unknown.is_empty() {

@@ -1,4 +1,4 @@
-//! What the server counts, with kube-apiserver's names, labels and buckets: dashboards and alerts select by all three.
+//! The server's metrics. Names, labels and buckets are kube-apiserver's, because dashboards and alerts select by all three.
 
 mod labels;
 
@@ -16,19 +16,20 @@ use prometheus_client::registry::Registry;
 use std::time::Duration;
 use tricorn_meta::Status;
 
-/// Upper bounds of the buckets of times, in seconds.
+/// The bucket bounds of latencies, in seconds.
 const DURATION_BUCKETS: [f64; 23] =
     [0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0, 45.0, 60.0];
-/// The same of sizes, in bytes.
+/// The bucket bounds of sizes, in bytes.
 const SIZE_BUCKETS: [f64; 7] = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
 
-/// Answers that anybody can get, for every verb and resource. They are only counted: with histograms they would come to tens of megabytes.
+/// Status codes that any client can provoke for every verb and resource. They are only counted: histograms for all those label sets would
+/// take tens of megabytes.
 const REJECTION_CODES: [u16; 4] = [400, 401, 403, 429];
 
-/// Labels whose values are the server's own words.
+/// Labels with a fixed set of values.
 type StaticLabels<const N: usize> = [(&'static str, &'static str); N];
 
-/// What the server counts.
+/// The request and health check metrics.
 pub(crate) struct Metrics {
     requests: Family<ResponseLabels, Counter>,
     durations: Family<RequestLabels, Histogram>,
@@ -41,7 +42,7 @@ pub(crate) struct Metrics {
     health_checks: Family<StaticLabels<3>, Counter>,
 }
 
-/// Counts as one until it is dropped.
+/// Increments a gauge, and decrements it on drop.
 pub(crate) struct GaugeGuard(Gauge);
 
 impl GaugeGuard {
@@ -72,12 +73,12 @@ impl Metrics {
         }
     }
 
-    /// A request is being worked on.
+    /// Counts a request as in flight until the guard is dropped.
     pub(crate) fn in_flight(&self, is_mutating: bool) -> GaugeGuard {
         GaugeGuard::new(&self.in_flight.get_or_create(&[("request_kind", if is_mutating { "mutating" } else { "readOnly" })]))
     }
 
-    /// It has its answer, of so many bytes if that is known beforehand. Part of the time it has `waited` in a queue.
+    /// Records a completed request. `waited` is the part of `took` spent in a queue, and `bytes` the response size if it is known.
     pub(crate) fn done(&self, mut labels: RequestLabels, code: u16, took: Duration, waited: Duration, bytes: Option<u64>) {
         if REJECTION_CODES.contains(&code) {
             labels.dry_run = "";
@@ -91,14 +92,14 @@ impl Metrics {
         self.requests.get_or_create(&ResponseLabels { code, labels }).inc();
     }
 
-    /// The answer to a watch or stream begins. It is not timed.
-    pub(crate) fn begun(&self, labels: RequestLabels, code: u16) -> GaugeGuard {
+    /// Records the start of a watch or stream, and counts it as open until the guard is dropped. It has no latency.
+    pub(crate) fn stream_started(&self, labels: RequestLabels, code: u16) -> GaugeGuard {
         let running = GaugeGuard::new(&self.long_running.get_or_create(&labels.resource_labels));
         self.requests.get_or_create(&ResponseLabels { code, labels }).inc();
         running
     }
 
-    /// Somebody still uses a kind that is going away. None of those has a release in which it goes.
+    /// Records the use of a deprecated API. None of those has a removal release.
     pub(crate) fn deprecated(&self, handler: &ResourceHandler, subresource: &str) {
         let (group, resource, version) = (handler.group.as_str(), handler.plural.as_str(), handler.version.as_str());
         if subresource.is_empty() || handler.has_subresource(subresource) {
@@ -108,7 +109,7 @@ impl Metrics {
         }
     }
 
-    /// A check of `/healthz`, `/livez` or `/readyz` has been made.
+    /// Records the result of a health check.
     pub(crate) fn checked(&self, probe: &'static str, name: &'static str, passes: bool) {
         self.health.get_or_create(&[("name", name), ("type", probe)]).set(passes.into());
         let status = if passes { "success" } else { "error" };
@@ -157,10 +158,10 @@ pub(crate) fn register_storage_and_build(storage: &Storage, all: &mut Registry) 
             objects.get_or_create(&[("resource", resource)]).set(count.try_into().unwrap_or(i64::MAX));
         }
     }
-    all.register("apiserver_storage_objects", "Objects of each resource that this server has been asked about", objects);
+    all.register("apiserver_storage_objects", "Stored objects of each resource that this server has cached", objects);
     let size = ConstGauge::new(storage.registry.store().status().db_size as f64);
     let store = all.sub_registry_with_label(("storage_cluster_id".into(), "etcd-0".into()));
-    store.register("apiserver_storage_size_bytes", "What this server's store takes", size);
+    store.register("apiserver_storage_size_bytes", "Size of this server's store in bytes", size);
     let build = all.sub_registry_with_label(("git_version".into(), git_version().into()));
     build.register("kubernetes_build_info", "Always 1", ConstGauge::new(1_i64));
 }
@@ -177,7 +178,7 @@ mod tests {
     use crate::testing::TestApi;
     use http::Request;
 
-    /// The value of the one series that has all these words.
+    /// The value of the only series whose line contains all `words`.
     fn value(text: &str, words: &[&str]) -> f64 {
         let mut lines = text.lines().filter(|line| words.iter().all(|word| line.contains(word)));
         let (Some(line), None) = (lines.next(), lines.next()) else { panic!("not one line has {words:?}: {text}") };
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn watches_count_while_they_last_and_objects_while_they_are_there() {
+    async fn gauges_track_open_watches_and_stored_objects() {
         let api = TestApi::start().await;
         let now = |words: &[&str]| value(&api.server.render_metrics().unwrap(), words);
         let watches = ["apiserver_longrunning_requests{", "verb=\"WATCH\"", "scope=\"cluster\""];
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_may_do_nothing_makes_no_histograms() {
+    async fn rejected_requests_create_no_histograms() {
         let api = TestApi::start().await;
         for query in ["", "dryRun=All", "dryRun=a", "timeout=a"] {
             api.as_eve(Request::get(format!("/api/v1/secrets?{query}")), "").await;

@@ -1,17 +1,17 @@
-//! What the server itself writes into metadata.
+//! Accessors for `metadata`, and the fields of it that the server sets.
 
 use rand::RngExt;
 use serde_json::{Map, Value, json};
 use tricorn_meta::json::field;
 use tricorn_meta::{Timestamp, UserInfo};
 
-/// Letters and digits that spell no words.
+/// No vowels, so that a suffix cannot spell a word.
 const SUFFIX_LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const SUFFIX_BYTES: usize = 5;
 /// A generated name is at most this long.
 const MAX_NAME_BYTES: usize = 63;
 
-/// The moment, as metadata has it.
+/// The current time.
 pub(crate) fn now() -> Timestamp {
     let elapsed = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     Timestamp::from_millis(i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX))
@@ -28,7 +28,7 @@ pub(crate) fn generated_name(base: &str) -> String {
     name
 }
 
-/// Writes into a request for a certificate who makes it: nobody may ask in another's name.
+/// Sets the requester's identity in a CertificateSigningRequest, overwriting what the client sent.
 pub(crate) fn requester(value: &mut Value, user: &UserInfo) {
     let Some(spec) = value.get_mut("spec").and_then(Value::as_object_mut) else { return };
     for (field, of) in
@@ -39,7 +39,7 @@ pub(crate) fn requester(value: &mut Value, user: &UserInfo) {
     }
 }
 
-/// metadata, made if it is not there.
+/// The object's `metadata`, created if it is missing.
 pub(crate) fn metadata(value: &mut Value) -> Option<&mut Map<String, Value>> {
     let object = value.as_object_mut()?;
     let metadata = object.entry("metadata").or_insert_with(|| Value::Object(Map::new()));
@@ -49,7 +49,7 @@ pub(crate) fn metadata(value: &mut Value) -> Option<&mut Map<String, Value>> {
     metadata.as_object_mut()
 }
 
-/// A field of metadata as text; empty if it is not there.
+/// A string field of `metadata`, or `""`.
 pub(crate) fn text<'a>(value: &'a Value, field: &str) -> &'a str {
     get(value, field).and_then(Value::as_str).unwrap_or_default()
 }
@@ -59,7 +59,7 @@ pub(crate) fn get<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
     field(field(value, "metadata")?, name)
 }
 
-/// Writes a field, or takes it out where there is no value for it.
+/// Sets a field, or removes it if `value` is `None`.
 pub(crate) fn put_field(fields: &mut Map<String, Value>, name: &str, value: Option<Value>) {
     match value {
         Some(value) => fields.insert(name.to_owned(), value),
@@ -67,7 +67,7 @@ pub(crate) fn put_field(fields: &mut Map<String, Value>, name: &str, value: Opti
     };
 }
 
-/// Puts a condition into the status, in the place of any of its type. It holds from now on, unless that one had the same `status`.
+/// Sets a status condition, replacing one of the same type. The transition time is kept if `status` is unchanged.
 pub(crate) fn put_condition(object: &mut Value, mut condition: Value) {
     let mut all = tricorn_meta::json::list(object, "status.conditions").to_vec();
     let old = all.iter().position(|old| old["type"] == condition["type"]).map(|place| all.remove(place));
@@ -77,17 +77,17 @@ pub(crate) fn put_condition(object: &mut Value, mut condition: Value) {
     object["status"]["conditions"] = all.into();
 }
 
-/// The API version that an object is written in; empty if it does not say so.
+/// The object's `apiVersion`, or `""`.
 pub(crate) fn api_version(value: &Value) -> &str {
     field(value, "apiVersion").and_then(Value::as_str).unwrap_or_default()
 }
 
-/// A random UUID. The dice are the thread's own, which saves a system call.
+/// A random UUID. It uses the thread's generator, which saves a system call.
 pub(crate) fn uid() -> String {
     uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string()
 }
 
-/// Writes what every new object gets.
+/// Sets the server-owned metadata of a new object.
 pub(crate) fn create(value: &mut Value, now: Timestamp) {
     if let Some(metadata) = metadata(value) {
         for unset in ["deletionTimestamp", "deletionGracePeriodSeconds", "resourceVersion", "selfLink"] {
@@ -98,19 +98,20 @@ pub(crate) fn create(value: &mut Value, now: Timestamp) {
     }
 }
 
-/// Carries over what no update changes. What would begin a deletion stays, for validation to refuse: its writer would wait for one that never comes.
+/// Restores the server-owned metadata from `old`. A newly added deletion timestamp is kept for validation to reject, or its writer would
+/// wait for a deletion that never happens.
 pub(crate) fn update(new: &mut Value, old: &Value, subresource: &str) {
     let Some(metadata) = metadata(new) else { return };
     metadata.shift_remove("resourceVersion");
     metadata.shift_remove("selfLink");
-    let of_deletion =
+    let deletion_fields =
         ["deletionTimestamp", "deletionGracePeriodSeconds"].into_iter().filter(|_| is_terminating(old) || !subresource.is_empty());
-    for field in ["uid", "creationTimestamp", "generation"].into_iter().chain(of_deletion) {
+    for field in ["uid", "creationTimestamp", "generation"].into_iter().chain(deletion_fields) {
         put_field(metadata, field, get(old, field).cloned());
     }
 }
 
-/// An object that says which version it has.
+/// Sets `resourceVersion`.
 pub(crate) fn versioned(mut value: Value, revision: i64) -> Value {
     if let Some(metadata) = metadata(&mut value) {
         metadata.insert("resourceVersion".to_owned(), revision.to_string().into());
@@ -118,7 +119,7 @@ pub(crate) fn versioned(mut value: Value, revision: i64) -> Value {
     value
 }
 
-/// An object that says nothing of its version: there is none yet.
+/// Removes `resourceVersion`.
 pub(crate) fn unversioned(mut value: Value) -> Value {
     if let Some(metadata) = metadata(&mut value) {
         metadata.shift_remove("resourceVersion");
@@ -142,23 +143,23 @@ pub(crate) fn set_finalizers(value: &mut Value, finalizers: Vec<String>) {
     }
 }
 
-/// Whether the object is on its way out.
+/// Whether the object has a deletion timestamp.
 pub(crate) fn is_terminating(value: &Value) -> bool {
     get(value, "deletionTimestamp").is_some_and(|at| !at.is_null())
 }
 
-/// What [`is_terminating`] and [`may_vanish`] look at.
+/// The fields that [`is_terminating`] and [`is_removable`] read.
 pub(crate) const DELETION_FIELDS: &[&str] =
     &["kind", "metadata.deletionTimestamp", "metadata.deletionGracePeriodSeconds", "metadata.finalizers", "spec.finalizers"];
 
-/// Whether nothing holds a terminating object any more.
+/// Whether a terminating object has no grace period and no finalizers left.
 pub(crate) fn is_removable(value: &Value) -> bool {
     let grace = value["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
     let held = value["kind"] == "Namespace" && value["spec"]["finalizers"].as_array().is_some_and(|list| !list.is_empty());
     is_terminating(value) && grace == 0 && finalizers(value).is_empty() && !held
 }
 
-/// One more generation.
+/// Increments `generation`, if the object has one.
 pub(crate) fn bump_generation(value: &mut Value) {
     if let Some(metadata) = metadata(value) {
         let generation = metadata.get("generation").and_then(Value::as_i64).unwrap_or(0);
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_keeps_what_belongs_to_the_server() {
+    fn an_update_keeps_server_owned_metadata() {
         let old = json!({"metadata": {"uid": "u", "generation": 3}});
         let mut new = json!({"metadata": {"uid": "v", "deletionTimestamp": "x", "resourceVersion": "1", "labels": {}}});
         update(&mut new, &old, "");

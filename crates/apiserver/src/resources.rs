@@ -57,13 +57,13 @@ impl Resources {
         let Self { pipeline, watches, egress, token_issuer, .. } = self;
         let info = &context.info;
         let Some(below) = handler.resource.subresource(&info.subresource) else {
-            // Of custom kinds the path is known, whatever follows the object's name.
+            // For custom resources, upstream routes any subresource and then reports the object as not found.
             return Err(match handler.is_builtin() {
                 true => Status::path_not_found(),
                 false => Status::not_found(&handler.group, &handler.plural, &info.name),
             });
         };
-        // A proxy passes on methods that are no verbs. The old paths of watches are for reading, whatever the method is, and lead to none.
+        // A proxy forwards any method. The legacy watch paths are authorized as reads whatever the method, so they must not reach a proxy.
         if (info.subresource != "proxy" || info.verb == "watch") && !below.verbs.contains(&info.verb) {
             return Err(match handler.is_builtin() {
                 true => Status::method_not_allowed(),
@@ -107,23 +107,23 @@ mod tests {
     use serde_json::{Value, json};
 
     #[tokio::test]
-    async fn who_may_only_read_runs_no_commands() {
+    async fn get_permission_alone_does_not_allow_exec() {
         let api = TestApi::start().await;
         api.create_pod("a", &json!({})).await;
-        // The pod has no node to go to.
+        // With permission the result is 400, since the pod has no node.
         for (verbs, code) in [(vec!["get"], 403), (vec!["get", "create"], 400)] {
             let below = ["pods/exec", "pods/attach", "pods/portforward"];
             api.allow_eve(&json!([{"apiGroups": [""], "resources": below, "verbs": verbs}]));
             for resource in below {
                 let path = resource.replace("pods", "/api/v1/namespaces/default/pods/a");
-                assert_eq!(api.as_eve(Request::get(&path), Body::empty()).await.status().as_u16(), code, "{path} by who may {verbs:?}");
+                assert_eq!(api.as_eve(Request::get(&path), Body::empty()).await.status().as_u16(), code, "{path} with the verbs {verbs:?}");
             }
         }
         api.stop().await;
     }
 
     #[tokio::test]
-    async fn what_a_pod_asks_for_as_a_whole_can_be_resized() {
+    async fn pod_level_resources_can_be_resized() {
         let api = TestApi::start().await;
         let space = "/api/v1/namespaces/default";
         api.create(&format!("{space}/serviceaccounts"), &json!({"metadata": {"name": "default"}})).await;

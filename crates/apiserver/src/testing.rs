@@ -1,4 +1,4 @@
-//! A server on a store in memory, for tests.
+//! An API server on an in-memory store, for tests.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use crate::server::chain::Caller;
@@ -16,29 +16,29 @@ use tricorn_pki::ServiceAccountKey;
 use tricorn_registry::{Encryption, Registry, Store};
 use tricorn_store::{MemoryDisk, StoreConfig};
 
-/// What takes longer than this has failed.
+/// A wait longer than this fails the test.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// How `kubectl get` asks.
+/// The `Accept` header of `kubectl get`.
 pub(crate) const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
 
-/// Waits, but not for ever.
+/// Awaits `what`, and panics after [`TIMEOUT`].
 pub(crate) async fn within<T>(what: impl Future<Output = T>) -> T {
     tokio::time::timeout(TIMEOUT, what).await.expect("in time")
 }
 
-/// A server that runs no tasks of its own, on a store that leads itself.
+/// A server without background tasks, on a single-member store.
 pub(crate) struct TestApi {
     pub server: Arc<Server>,
     store: Store,
 }
 
 impl TestApi {
-    /// With the namespace `default`.
+    /// Starts a server with the namespace `default`.
     pub(crate) async fn start() -> Self {
         Self::with(|_| {}).await
     }
 
-    /// The same with other settings.
+    /// Like [`Self::start`], with a modified configuration.
     pub(crate) async fn with(change: impl FnOnce(&mut ApiServerConfig)) -> Self {
         let store = Store::start(StoreConfig::new("a", MemoryDisk::default())).await.unwrap();
         within(store.leadership().wait_for(|now| now.is_leader)).await.unwrap();
@@ -58,7 +58,7 @@ impl TestApi {
 
     fn on(store: Store, config: ApiServerConfig) -> Self {
         let server = Server::new(config, Registry::new(store.clone(), Encryption::default()));
-        // Nobody follows the definitions, so none is waited for.
+        // No task syncs the CRDs, so requests must not wait for one.
         server.custom_resources.revision.send_replace(i64::MAX);
         server.authorization.set_synced(true);
         Self { server, store }
@@ -69,23 +69,23 @@ impl TestApi {
         self.store.shutdown().await.unwrap();
     }
 
-    /// A request of a superuser with headers and a body of any kind; the body of the answer may go on.
+    /// Sends a request as a superuser. The response body is not read.
     pub(crate) async fn request(&self, request: http::request::Builder, body: impl Into<Body>) -> Response<Body> {
         self.request_as(UserInfo::new("admin", ["system:masters"]), request, body).await
     }
 
-    /// The same of the user `eve`, who may do nothing but what [`World::allow_eve`] says.
+    /// Sends a request as `eve`, who has only the permissions from [`Self::allow_eve`].
     pub(crate) async fn as_eve(&self, request: http::request::Builder, body: impl Into<Body>) -> Response<Body> {
         self.request_as(UserInfo::new("eve", ["system:authenticated"]), request, body).await
     }
 
-    /// The same of anybody.
+    /// Sends a request as `user`.
     pub(crate) async fn request_as(&self, user: UserInfo, request: http::request::Builder, body: impl Into<Body>) -> Response<Body> {
         let caller = Caller::Local { user: Arc::new(user), fence: None };
         within(chain::handle(self.server.clone(), request.body(body.into()).unwrap(), caller)).await
     }
 
-    /// Lets her do what these rules say, instead of what she could before.
+    /// Replaces `eve`'s permissions with these rules.
     pub(crate) fn allow_eve(&self, rules: &Value) {
         let metadata = json!({"name": "eve"});
         let (role, subject) = (json!({"kind": "ClusterRole", "name": "eve"}), json!({"kind": "User", "name": "eve"}));
@@ -94,7 +94,7 @@ impl TestApi {
         authorizer.apply("ClusterRoleBinding", &json!({"metadata": metadata, "roleRef": role, "subjects": [subject]}));
     }
 
-    /// The same with a body of JSON, or none.
+    /// Sends a request as a superuser, with an optional JSON body of the given media type.
     pub(crate) async fn send(&self, method: Method, path: &str, accept: &str, body: Option<(&str, &Value)>) -> (StatusCode, Body) {
         let mut request = Request::builder().method(method).uri(path).header(ACCEPT, accept);
         if let Some((media, _)) = body {
@@ -104,7 +104,7 @@ impl TestApi {
         (response.status(), response.into_body())
     }
 
-    /// The same with the whole answer, which is JSON.
+    /// Like [`Self::send`], and parses the response as JSON.
     pub(crate) async fn send_json(&self, method: Method, path: &str, accept: &str, body: Option<(&str, &Value)>) -> (u16, Value) {
         let (code, body) = self.send(method, path, accept, body).await;
         let bytes = within(body.collect()).await.unwrap().to_bytes();
@@ -119,7 +119,7 @@ impl TestApi {
         self.send_json(Method::POST, path, "application/json", Some(("application/json", object))).await
     }
 
-    /// Creates what must not be refused.
+    /// Creates an object and asserts success.
     pub(crate) async fn create(&self, path: &str, object: &Value) -> Value {
         let (code, response) = self.post(path, object).await;
         assert_eq!(code, 201, "{response}");
@@ -129,7 +129,7 @@ impl TestApi {
     /// Creates a pod in the namespace `default` and gives it this status.
     pub(crate) async fn create_pod(&self, name: &str, status: &Value) {
         let (accounts, pods) = ("/api/v1/namespaces/default/serviceaccounts", "/api/v1/namespaces/default/pods");
-        // Pods run as somebody, who may be there already.
+        // A pod needs its service account, which may exist already.
         self.post(accounts, &json!({"metadata": {"name": "default"}})).await;
         self.create(pods, &json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "i"}]}})).await;
         let (code, response) = self.patch(&format!("{pods}/{name}/status"), &json!({"status": status})).await;

@@ -1,9 +1,9 @@
-//! What one request has allocated, over all its attempts to write.
+//! Tracks what one request has allocated across its write attempts.
 
 use tricorn_meta::Status;
 use tricorn_registry::StoredResource;
 
-/// An address or a port that a Service has.
+/// A cluster IP or a node port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Allocation {
     pub resource: StoredResource,
@@ -16,19 +16,19 @@ impl Allocation {
     }
 }
 
-/// What one request has allocated, over all its attempts to write.
+/// The allocations of one request, across all its write attempts.
 #[derive(Debug, Default)]
 pub(crate) struct HeldAllocations {
-    /// The uid of the Service.
+    /// The UID of the Service.
     owner: String,
-    /// Made by this request.
+    /// Created by this request.
     taken: Vec<Allocation>,
-    /// What the Service used when the latest attempt began.
+    /// In use by the Service when the latest attempt began.
     before: Vec<Allocation>,
 }
 
 impl HeldAllocations {
-    /// Another attempt begins, on the Service with this uid, which uses `before`.
+    /// Starts an attempt on the Service with UID `owner`, which currently uses `before`.
     pub(super) fn begin(&mut self, owner: &str, before: Vec<Allocation>) {
         owner.clone_into(&mut self.owner);
         self.before = before;
@@ -42,23 +42,23 @@ impl HeldAllocations {
         self.taken.push(allocation);
     }
 
-    /// All that this request has made, to be given back: no later attempt finds it.
+    /// Removes and returns everything this request has allocated, so that no later attempt reuses it.
     pub(super) fn take_all(&mut self) -> Vec<Allocation> {
         std::mem::take(&mut self.taken)
     }
 
-    /// Whether this request has made the allocation.
+    /// Whether this request created the allocation.
     pub(super) fn has(&self, allocation: &Allocation) -> bool {
         self.taken.contains(allocation)
     }
 
-    /// An allocation of this request whose name is not in use: left from an attempt that wanted something else.
+    /// Returns an allocation that an earlier attempt created and this one does not use yet.
     pub(super) fn spare(&self, resource: &StoredResource, is_used: impl Fn(&str) -> bool) -> Option<String> {
         let spare = self.taken.iter().find(|one| one.resource == *resource && !is_used(&one.name))?;
         Some(spare.name.clone())
     }
 
-    /// What a Service that uses `now` after this request does not need any more.
+    /// Returns the allocations that are no longer needed once the Service uses `now`.
     pub(super) fn unused(&self, now: &[Allocation]) -> Vec<Allocation> {
         let mut all: Vec<Allocation> = Vec::new();
         for one in self.taken.iter().chain(&self.before) {
@@ -69,14 +69,14 @@ impl HeldAllocations {
         all
     }
 
-    /// What may be given back after the request was refused: everything, or nothing as long as the write may have happened all the same.
+    /// Returns what can be released after the request failed with `err`: everything, or nothing if the write may still commit.
     pub(super) fn releasable_after(&self, err: &Status) -> &[Allocation] {
         if nothing_written(err) { &self.taken } else { &[] }
     }
 }
 
-/// Whether a refusal says that the write did not happen and will not. A server's own failure, a timeout and a change of the leader do not say that: the
-/// write may be in the log, and be committed later.
+/// Whether the error guarantees that the write never commits. After a server error, a timeout or a leader change it may be in the Raft log
+/// and commit later.
 fn nothing_written(err: &Status) -> bool {
     (400..500).contains(&err.code())
 }
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_refusal_that_is_certain_gives_back() {
+    fn only_definite_failures_release_allocations() {
         let cases = [
             (Status::already_exists("", "services", "a"), true),
             (Status::modified("", "services", "a"), true),
@@ -117,8 +117,8 @@ mod tests {
     }
 
     #[test]
-    fn what_neither_the_service_nor_the_request_needs_is_unused() {
-        // Taken by the request, used before, used after: what is to be given back.
+    fn unused_lists_what_the_service_no_longer_needs() {
+        // Allocated by the request, used before, used after, expected to be released.
         let cases = [
             (vec!["1"], vec![], vec!["1"], vec![]),
             (vec!["1", "2"], vec![], vec!["2"], vec!["1"]),
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_attempt_uses_what_an_earlier_one_left() {
+    fn a_retry_reuses_spare_allocations() {
         let held = held(&["30001", "30002"], &[]);
         let used = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         let cases = [(used(&[]), Some("30001")), (used(&["30001"]), Some("30002")), (used(&["30001", "30002"]), None)];

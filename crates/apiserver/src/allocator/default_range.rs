@@ -1,4 +1,4 @@
-//! The ServiceCIDR that every cluster has from its start. When it has been deleted, a server makes it again.
+//! The default ServiceCIDR, `kubernetes`. Any server recreates it after it has been deleted.
 
 use super::ranges::DEFAULT;
 use super::{AllocatorConfig, ServiceAllocator};
@@ -9,26 +9,26 @@ use std::time::Duration;
 use tricorn_meta::Status;
 use tricorn_registry::{Object, StoredResource, WriteOptions};
 
-/// Pause before what failed is tried again.
+/// The delay before a failed attempt is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Who speaks in events; upstream's controller has this name.
+/// The source of events: the name of upstream's controller.
 const EVENT_SOURCE: &str = "kubernetes-service-cidr-controller";
 
-/// Makes the range whenever there is none, for as long as the server runs.
+/// Creates the default ServiceCIDR whenever it is missing. Runs until shutdown.
 pub(super) async fn maintain(allocator: Arc<ServiceAllocator>) {
     let ranges = &allocator.ranges;
     let cache = allocator.storage.registry.cache(ranges);
     let mut changes = cache.changes();
     let mut warned = false;
     loop {
-        // Before the cache is read: what changes while this task writes has to be looked at again.
+        // Mark before reading the cache, so that a change during this pass triggers another.
         changes.mark_unchanged();
         let result = match cache.is_ready() {
             true => reconcile(&allocator, cache.get(&ranges.key("", DEFAULT)).as_deref(), &mut warned).await,
             false => Ok(()),
         };
         if let Err(error) = &result {
-            tracing::debug!(%error, "the default ServiceCIDR could not be kept");
+            tracing::debug!(%error, "failed to reconcile the default ServiceCIDR");
         }
         tokio::select! {
             changed = changes.changed() => match changed {
@@ -40,8 +40,8 @@ pub(super) async fn maintain(allocator: Arc<ServiceAllocator>) {
     }
 }
 
-/// Makes the range if it was not found. One of other addresses than the servers were started with stays, and people are told of it once: only they know
-/// which is right.
+/// Creates the ServiceCIDR if it is missing. One that differs from the server's flags is left alone and reported in a single event, since
+/// only the operator knows which is right.
 pub(super) async fn reconcile(allocator: &ServiceAllocator, found: Option<&Object>, warned: &mut bool) -> Result<(), Status> {
     let wanted = default_range(&allocator.config);
     let Some(found) = found else { return create(allocator, wanted).await };
@@ -54,7 +54,7 @@ pub(super) async fn reconcile(allocator: &ServiceAllocator, found: Option<&Objec
     Ok(())
 }
 
-/// The range as a cluster begins with it. It says itself that it is ready: nobody has to wait for a controller.
+/// The default ServiceCIDR. It is created as `Ready`, so that the first Services need not wait for a controller.
 fn default_range(config: &AllocatorConfig) -> Value {
     let ready = json!({
         "type": "Ready", "status": "True", "reason": "", "message": "Kubernetes default Service CIDR is ready",
@@ -67,7 +67,7 @@ fn default_range(config: &AllocatorConfig) -> Value {
     })
 }
 
-/// The blocks of a range, written as upstream's messages have them.
+/// Formats the CIDRs of a ServiceCIDR as upstream's messages do.
 fn blocks(range: &Value) -> String {
     let blocks = range["spec"]["cidrs"].as_array().into_iter().flatten();
     format!("[{}]", blocks.filter_map(Value::as_str).collect::<Vec<_>>().join(" "))
@@ -76,13 +76,13 @@ fn blocks(range: &Value) -> String {
 async fn create(allocator: &ServiceAllocator, mut range: Value) -> Result<(), Status> {
     object_meta::create(&mut range, object_meta::now());
     match allocator.storage.registry.create(&allocator.ranges, "", DEFAULT, range, WriteOptions::default()).await {
-        // Otherwise another server was faster.
+        // `AlreadyExists` means that another server won the race.
         Err(err) if !err.is_already_exists() => Err(err),
         _ => Ok(()),
     }
 }
 
-/// Writes an event about the range.
+/// Emits a warning event about the ServiceCIDR.
 async fn emit_event(allocator: &ServiceAllocator, range: &Object, message: &str) -> Result<(), Status> {
     let (now, name) = (object_meta::now(), object_meta::generated_name(&format!("{DEFAULT}.")));
     let mut event = json!({

@@ -1,4 +1,4 @@
-//! Node ports.
+//! Allocation of node ports.
 
 use super::allocations::HeldAllocations;
 use super::{OWNER_LABEL, ServiceAllocator, ServiceWrite, random_order, service_spec};
@@ -9,9 +9,9 @@ use std::ops::RangeInclusive;
 use tricorn_meta::{FieldError, FieldPath, Status};
 use tricorn_registry::{Beside, Version};
 
-/// The ports that nodes open for Services.
+/// The node port range.
 const PORTS: RangeInclusive<u32> = 30000..=32767;
-/// So many of the lowest are those that people choose: nobody gets them by chance while there are others.
+/// The lowest ports are meant for explicit requests. They are assigned at random only when all others are taken.
 const STATIC_PORTS: u32 = 86;
 
 impl ServiceAllocator {
@@ -23,7 +23,7 @@ impl ServiceAllocator {
         held: &mut HeldAllocations,
     ) -> Result<(), Status> {
         let owned = old.into_iter().flat_map(service_spec::used_ports).collect();
-        // Those that were chosen first, so that no random one takes them.
+        // Requested ports go first, so that a random one cannot take them.
         self.take_requested_ports(write, new, owned, held).await?;
         let used = &mut service_spec::used_ports(new).into_iter().collect();
         if service_spec::needs_ports(new) {
@@ -74,7 +74,7 @@ impl ServiceAllocator {
                 by_port.entry(number).or_insert(current);
                 continue;
             }
-            // The same port over TCP and UDP has the same node port in a new Service. A change gives each its own, as upstream does.
+            // As upstream: on create, TCP and UDP on the same port share a node port. On update, each gets its own.
             let node_port = match by_port.get(&number).filter(|_| is_new) {
                 Some(shared) => *shared,
                 None => self.random_port(write, new, used, held).await?,
@@ -109,7 +109,7 @@ impl ServiceAllocator {
         }
     }
 
-    /// A port that is none of those that the Service has `used` so far.
+    /// Allocates a random port that is not in `used`.
     async fn random_port(
         &self,
         write: ServiceWrite<'_>,
@@ -123,11 +123,11 @@ impl ServiceAllocator {
             return Ok(spare);
         }
         let taken = self.storage.registry.cache(ports);
-        // What the Service has been given a moment ago is not yet in the cache; in a dry run it is nowhere.
+        // The cache lacks ports allocated a moment ago, and never gets those of a dry run.
         let is_free = |port: &i64| !used.contains(port) && taken.get(&ports.key("", &port.to_string())).is_none();
         for is_last_pass in [false, true] {
             if is_last_pass {
-                // Ports that have been given back are to look free.
+                // Bring the cache up to date, so that released ports look free.
                 self.storage.list_all(ports, Version::Latest).await?;
             }
             for port in random_order(*PORTS.start()..*PORTS.end() + 1, STATIC_PORTS).map(i64::from).filter(is_free) {
@@ -148,12 +148,12 @@ impl ServiceAllocator {
     }
 }
 
-/// A port depends on nothing else.
+/// A node port has no preconditions.
 async fn no_conditions() -> Result<Beside, Status> {
     Ok(Beside::default())
 }
 
-/// The object that holds a node port. It is not served; it has metadata so that whoever reads the store understands it.
+/// Builds the object that records a node port. It is not served; its metadata is for anyone who reads the store.
 pub(super) fn allocation(namespace: &str, name: &str, uid: &str, port: &str) -> Value {
     json!({
         "apiVersion": "tricorn.dev/v1", "kind": "NodePortAllocation",

@@ -1,4 +1,4 @@
-//! Where addresses come from: the blocks of all ServiceCIDRs that are open.
+//! The ranges that cluster IPs come from: the CIDRs of all ready ServiceCIDRs.
 
 use super::{ServiceAllocator, random_order};
 use crate::object_meta;
@@ -8,13 +8,13 @@ use std::sync::Arc;
 use tricorn_meta::{ServiceAddresses, Status};
 use tricorn_registry::{Beside, Object, StoredResource, Version};
 
-/// The ServiceCIDR that every cluster has from its start.
+/// The name of the default ServiceCIDR.
 pub(super) const DEFAULT: &str = "kubernetes";
-/// Of each block a sixteenth is left to people who choose their addresses, within these bounds. A block of no more than the lower one has no such part.
+/// A sixteenth of each range, within these bounds, is meant for explicit requests. A range no larger than the minimum reserves nothing.
 const MIN_STATIC_ADDRESSES: u32 = 16;
 const MAX_STATIC_ADDRESSES: u32 = 256;
 
-/// All addresses of a block, in the order in which they are given to Services that choose none.
+/// All addresses of a range, in the order in which they are assigned at random.
 pub(super) fn candidates(block: &ServiceAddresses) -> impl Iterator<Item = Ipv4Addr> {
     let numbers = block.numbers();
     let size = numbers.end.saturating_sub(numbers.start).saturating_add(2);
@@ -22,7 +22,7 @@ pub(super) fn candidates(block: &ServiceAddresses) -> impl Iterator<Item = Ipv4A
     random_order(numbers, reserved).map(Ipv4Addr::from_bits)
 }
 
-/// A block that is open for new addresses, and the ServiceCIDR that says so, as this server knows it.
+/// A CIDR that addresses may be allocated from, with the cached ServiceCIDR that lists it.
 pub(super) struct ReadyRange {
     pub block: ServiceAddresses,
     name: String,
@@ -30,7 +30,7 @@ pub(super) struct ReadyRange {
 }
 
 impl ReadyRange {
-    /// That the ServiceCIDR is still the one that was looked at: once it is to go, no address is made in it.
+    /// The precondition that the ServiceCIDR is unchanged, so that nothing is allocated from one that is being deleted.
     pub(super) fn condition(&self, ranges: &StoredResource) -> Beside {
         let mut conditions = Beside::default();
         conditions.unchanged(ranges, "", &self.name, self.revision);
@@ -40,30 +40,21 @@ impl ReadyRange {
 
 impl ServiceAllocator {
     fn ready_ranges(&self, ranges: &[Arc<Object>]) -> Vec<ReadyRange> {
-        let ready_ranges = ranges.iter().filter(|range| is_ready(range.value())).flat_map(|range| {
+        let ready = ranges.iter().filter(|range| is_ready(range.value())).flat_map(|range| {
             let blocks = range.value()["spec"]["cidrs"].as_array().into_iter().flatten();
             let blocks = blocks.filter_map(|cidr| ServiceAddresses::parse(cidr.as_str()?));
             blocks.map(move |block| ReadyRange { block, name: range.name().to_owned(), revision: range.revision() })
         });
-        let mut ready_ranges: Vec<ReadyRange> = ready_ranges.collect();
-        // The cluster's first Services may come before anybody has written down where from.
+        let mut ready: Vec<ReadyRange> = ready.collect();
+        // The first Services may be created before the default ServiceCIDR is.
         if !ranges.iter().any(|range| range.name() == DEFAULT) {
-            ready_ranges.push(ReadyRange { block: self.block.clone(), name: DEFAULT.to_owned(), revision: 0 });
+            ready.push(ReadyRange { block: self.block.clone(), name: DEFAULT.to_owned(), revision: 0 });
         }
-        ready_ranges
+        ready
     }
-}
 
-/// Whether addresses may be taken from a ServiceCIDR. The default one need not wait until a controller says so.
-fn is_ready(range: &Value) -> bool {
-    let mut conditions = range["status"]["conditions"].as_array().into_iter().flatten();
-    let ready = conditions.find(|condition| condition["type"] == "Ready").map(|condition| condition["status"] == "True");
-    !object_meta::is_terminating(range) && ready.unwrap_or_else(|| object_meta::text(range, "name") == DEFAULT)
-}
-
-impl ServiceAllocator {
-    /// What `find` finds first in the open blocks. It is asked again after a look into the store: nothing is refused because of what this server has not
-    /// heard yet.
+    /// Returns the first result of `find` over the ready ranges. A miss is retried with a consistent read, so a stale cache never fails a
+    /// request.
     pub(super) async fn find_in_ready_ranges<T>(&self, find: impl Fn(&ReadyRange) -> Option<T>) -> Result<Option<T>, Status> {
         for version in [Version::Any, Version::Latest] {
             if version == Version::Latest {
@@ -79,13 +70,20 @@ impl ServiceAllocator {
     }
 }
 
+/// Whether addresses may be allocated from a ServiceCIDR. The default one counts as ready even without the condition.
+fn is_ready(range: &Value) -> bool {
+    let mut conditions = range["status"]["conditions"].as_array().into_iter().flatten();
+    let ready = conditions.find(|condition| condition["type"] == "Ready").map(|condition| condition["status"] == "True");
+    !object_meta::is_terminating(range) && ready.unwrap_or_else(|| object_meta::text(range, "name") == DEFAULT)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_block_gives_all_it_has_and_last_what_people_choose() {
-        // The block, how many addresses it has, and how many of them come last.
+    fn candidates_cover_the_range_with_static_addresses_last() {
+        // The CIDR, its number of addresses, and how many of them come last.
         for (cidr, count, reserved) in [
             ("10.1.0.0/16", 65534, 256),
             ("10.1.0.0/22", 1022, 64),

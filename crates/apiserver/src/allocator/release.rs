@@ -1,4 +1,4 @@
-//! Giving addresses and ports back, and keeping those that are used.
+//! Releasing allocations, and the repair loop that reconciles them with Services.
 
 use super::allocations::{Allocation, HeldAllocations};
 use super::{OWNER_LABEL, ServiceAllocator, ip_address, is_service, ports, service_spec};
@@ -12,21 +12,21 @@ use std::time::Duration;
 use tricorn_meta::{Status, Timestamp};
 use tricorn_registry::{Object, Step, StoredResource, Version, WriteOptions};
 
-/// How often allocations that nothing uses are looked for.
+/// How often the repair loop runs.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(180);
-/// An allocation that nothing uses is given back when it is older than this: what it was made for may be about to be written.
+/// An unused allocation is released only after this age, because its Service may be about to be written.
 const MIN_ORPHAN_AGE_SECONDS: i64 = 300;
 
 fn owner(allocation: &Value) -> &str {
     allocation["metadata"]["labels"][OWNER_LABEL].as_str().unwrap_or_default()
 }
 
-/// The refusal of a Service for which there is no more of `what`.
+/// The error for an exhausted range of `what`.
 pub(super) fn range_full(what: &str) -> Status {
     Status::internal(format!("failed to allocate a {what}: range is full"))
 }
 
-/// Whether another Kubernetes has given an address to a Service: that does not say to which uid.
+/// Whether kube-apiserver allocated this address, in data imported from etcd. Such an allocation lacks the owner label.
 fn is_imported(allocation: &Value) -> bool {
     owner(allocation).is_empty() && allocation["metadata"]["labels"]["ipaddress.kubernetes.io/managed-by"] == "ipallocator.k8s.io"
 }
@@ -35,42 +35,42 @@ fn services() -> StoredResource {
     StoredResource::builtin("", "services", true)
 }
 
-/// Whether an allocation, as it is now, is the one to give back.
+/// Decides from its current state whether an allocation is to be deleted.
 type Precondition<'a> = &'a (dyn Fn(&Object) -> bool + Sync);
 
 impl ServiceAllocator {
-    /// Gives an allocation back, if it is still the one that is meant.
+    /// Deletes an allocation if `precondition` holds for it.
     fn delete_allocation<'a>(&'a self, allocation: &'a Allocation, precondition: Precondition<'a>) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let Allocation { resource, name } = allocation;
             let change = |current: Arc<Object>| async move { Ok(if precondition(&current) { Step::Delete } else { Step::Keep }) };
             match self.storage.registry.update(resource, "", name, WriteOptions::default(), change).await {
                 Err(err) if !err.is_not_found() => {
-                    tracing::warn!(resource = %resource.plural, name, error = %err, "an allocation could not be given back; the repair will try again");
+                    tracing::warn!(resource = %resource.plural, name, error = %err, "failed to release a Service allocation; the repair loop will retry");
                 }
                 _ => {}
             }
         })
     }
 
-    /// Gives back what the Service with this uid has of these.
+    /// Deletes those of `allocations` that the Service with this UID owns.
     async fn delete_all(&self, allocations: &[Allocation], uid: &str) {
         for one in allocations {
             self.delete_allocation(one, &|current| owner(current.value()) == uid).await;
         }
     }
 
-    /// After a write that was refused: gives back what was allocated for it, if it is certain that it did not happen. Otherwise the repair will see.
+    /// Releases the allocations of a failed write if it certainly did not commit. Otherwise they are left to the repair loop.
     pub(crate) async fn release(&self, held: &HeldAllocations, err: &Status) {
         self.delete_all(held.releasable_after(err), held.owner()).await;
     }
 
-    /// Gives back all that a request has got so far.
+    /// Releases everything that the request has allocated so far.
     pub(super) async fn release_all(&self, held: &mut HeldAllocations) {
         self.delete_all(&held.take_all(), held.owner()).await;
     }
 
-    /// The same where a request is refused before its write: whatever the code of that, nothing was written.
+    /// Releases everything if `finished` is an error. For failures before the write, where nothing was stored whatever the status code.
     pub(crate) async fn release_on_error<T>(&self, finished: Result<T, Status>, held: &mut HeldAllocations) -> Result<T, Status> {
         if finished.is_err() {
             self.release_all(held).await;
@@ -78,26 +78,26 @@ impl ServiceAllocator {
         finished
     }
 
-    /// After a write: gives back what the Service no longer uses, and what an attempt that lost had allocated and the last one did not want.
+    /// After a successful write, releases what the Service no longer uses and what only a failed attempt needed.
     pub(crate) async fn release_unused(&self, target: Target<'_>, object: &Object, held: &HeldAllocations) {
-        // A change of the status takes nothing and leaves nothing over, but it may take the last finalizer with it.
+        // A status update changes no allocations, but it may remove the last finalizer and so delete the Service.
         if !is_service(target) || !(target.subresource.is_empty() || object_meta::is_terminating(object.value())) {
             return;
         }
         match self.storage.registry.read(&services(), object.namespace(), object.name()).await {
-            // Others may have written this Service since, or be about to, with allocations of their own: only what this request has made of it counts.
+            // Concurrent writers have allocations of their own, so compare only with this request's result.
             Ok(current) if current.uid() == object.uid() => {
                 self.delete_all(&held.unused(&self.of(object.value())), object.uid()).await;
             }
             Ok(_) => self.release_owned(object, held).await,
             Err(err) if err.is_not_found() => self.release_owned(object, held).await,
-            // The repair will see.
+            // Left to the repair loop.
             Err(_) => {}
         }
     }
 
-    /// How an object goes that nothing holds any more. An IPAddress makes room for another that says the same, for as long as a Service has the address:
-    /// at no moment is it there for others to take.
+    /// Returns the step that deletes `object`. An IPAddress that a Service still uses is replaced by a new one instead, so that the address
+    /// is never free.
     pub(crate) async fn delete_step(&self, target: Target<'_>, object: &Object) -> Result<Step, Status> {
         if target.handler.stored != self.addresses {
             return Ok(Step::Delete);
@@ -113,20 +113,20 @@ impl ServiceAllocator {
         }
     }
 
-    /// Takes an address or a port for the Service that uses it, unless it is taken.
+    /// Recreates a missing allocation for the Service that uses it.
     async fn reallocate(&self, service: &Object, allocation: &Allocation) {
         let Allocation { resource, name } = allocation;
         let create = if *resource == self.addresses { ip_address } else { ports::allocation };
         let object = create(service.namespace(), service.name(), service.uid(), name);
         match self.storage.registry.create(resource, "", name, object, WriteOptions::default()).await {
             Err(err) if !err.is_already_exists() => {
-                tracing::warn!(resource = %resource.plural, name, error = %err, "what a Service uses could not be taken; the repair will try again");
+                tracing::warn!(resource = %resource.plural, name, error = %err, "failed to recreate a Service allocation; the repair loop will retry");
             }
             _ => {}
         }
     }
 
-    /// Makes an inherited address one that goes with its Service.
+    /// Adds the owner label to an imported address, so that it is released with its Service.
     async fn adopt(&self, address: &Object, service: &Object) -> Result<(), Status> {
         let change = |current: Arc<Object>| async move {
             let mut adopted = current.value().clone();
@@ -136,7 +136,7 @@ impl ServiceAllocator {
         self.storage.registry.update(&self.addresses, "", address.name(), WriteOptions::default(), change).await.map(drop)
     }
 
-    /// Gives back what a Service had that is gone. What others have made for it since they give back themselves, and the repair what nobody does.
+    /// Releases the allocations of a deleted Service. Concurrent writers release their own, and the repair loop gets the rest.
     async fn release_owned(&self, service: &Object, held: &HeldAllocations) {
         let mut all = held.unused(&[]);
         for one in self.of(service.value()) {
@@ -148,8 +148,8 @@ impl ServiceAllocator {
     }
 }
 
-/// Gives back, now and then and on the leading server, what no Service uses: what a crash in the middle of a write left behind, or a write of which nobody
-/// knew whether it had happened. Takes what Services use and nobody has taken: addresses of another Kubernetes, from before there were IPAddresses.
+/// Periodically, on the leader: releases allocations that a crash or a write with an unknown outcome leaked, and creates those that
+/// Services use but lack, as in data imported from a Kubernetes without IPAddresses.
 pub(super) async fn repair(allocator: Arc<ServiceAllocator>) {
     let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + REPAIR_INTERVAL, REPAIR_INTERVAL);
     loop {
@@ -157,14 +157,14 @@ pub(super) async fn repair(allocator: Arc<ServiceAllocator>) {
         if allocator.storage.registry.store().leadership().borrow().is_leader
             && let Err(error) = repair_once(&allocator, object_meta::now()).await
         {
-            tracing::warn!(%error, "allocations of Services could not be checked");
+            tracing::warn!(%error, "failed to repair Service allocations");
         }
     }
 }
 
 pub(super) async fn repair_once(allocator: &ServiceAllocator, now: Timestamp) -> Result<(), Status> {
     for resource in [&allocator.addresses, &allocator.ports] {
-        // Allocations first: a Service that comes after them cannot be missed.
+        // List allocations first, so that no Service created after its allocation is missed.
         let allocations = allocator.storage.list_all(resource, Version::Latest).await?;
         let services = allocator.storage.list_all(&services(), Version::Latest).await?;
         let in_use: HashMap<&str, Vec<Allocation>> =
@@ -178,7 +178,7 @@ pub(super) async fn repair_once(allocator: &ServiceAllocator, now: Timestamp) ->
             }
             let used = in_use.get(owner(one.value())).is_some_and(|used| used.contains(&allocation));
             if is_orphan(one.value(), used, now) {
-                // The Service may have given it back since, and taken it anew.
+                // Check the revision: the address may have been released and allocated again since.
                 allocator.delete_allocation(&allocation, &|current| current.revision() == one.revision()).await;
             }
         }
@@ -194,7 +194,7 @@ pub(super) async fn repair_once(allocator: &ServiceAllocator, now: Timestamp) ->
     Ok(())
 }
 
-/// Whether an allocation is to be given back. One that nobody has given to a Service is not ours: somebody made an IPAddress by hand.
+/// Whether the repair loop should release an allocation. An IPAddress that a user created by hand is left alone.
 fn is_orphan(allocation: &Value, used: bool, now: Timestamp) -> bool {
     let created = Timestamp::parse(object_meta::text(allocation, "creationTimestamp")).unwrap_or(now);
     (!owner(allocation).is_empty() || is_imported(allocation)) && !used && now.seconds_since(created) > MIN_ORPHAN_AGE_SECONDS
@@ -207,7 +207,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_what_is_old_and_not_used_is_an_orphan() {
+    fn only_old_unused_allocations_are_orphans() {
         let now = Timestamp::parse("2026-01-01T00:10:00Z").unwrap();
         let (old, young) = ("2026-01-01T00:00:00Z", "2026-01-01T00:09:00Z");
         let cases = [

@@ -1,4 +1,4 @@
-//! What a Service needs, read from its spec.
+//! Pure functions on a Service's spec: which addresses and ports it needs and uses.
 
 use serde_json::{Value, json};
 use tricorn_meta::json::{list, text};
@@ -8,12 +8,12 @@ pub(super) fn kind(service: &Value) -> &str {
     service["spec"]["type"].as_str().unwrap_or("ClusterIP")
 }
 
-/// Whether the Service has an address in the cluster, be it "None".
+/// Whether the Service has a `clusterIP`, which may be `None`.
 pub(super) fn needs_address(service: &Value) -> bool {
     kind(service) != "ExternalName"
 }
 
-/// Whether its ports are opened on every node.
+/// Whether its ports need node ports.
 pub(super) fn needs_ports(service: &Value) -> bool {
     match kind(service) {
         "NodePort" => true,
@@ -22,12 +22,12 @@ pub(super) fn needs_ports(service: &Value) -> bool {
     }
 }
 
-/// Whether nodes answer health checks for it.
+/// Whether it needs a `healthCheckNodePort`.
 pub(super) fn needs_health_port(service: &Value) -> bool {
     kind(service) == "LoadBalancer" && service["spec"]["externalTrafficPolicy"] == "Local"
 }
 
-/// What it asks for that a cluster of IPv4 alone does not have. One without address and selector may say what it likes.
+/// Errors for what an IPv4-only cluster cannot provide. A headless Service without a selector is exempt.
 pub(super) fn unconfigured(service: &Value) -> Vec<FieldError> {
     let spec = &service["spec"];
     if spec["clusterIP"] == "None" && spec["selector"].is_null() {
@@ -48,13 +48,13 @@ pub(super) fn unconfigured(service: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// Whether its writer has given it a list of addresses that does not begin with its address.
+/// Whether the client set `clusterIPs` to a list that does not start with `clusterIP`.
 pub(super) fn has_inconsistent_addresses(old: Option<&Value>, new: &Value) -> bool {
     let listed = &new["spec"]["clusterIPs"];
     listed.get(0).is_some_and(|first| *first != new["spec"]["clusterIP"]) && old.is_none_or(|old| old["spec"]["clusterIPs"] != *listed)
 }
 
-/// Writes the address in, with what goes with it.
+/// Sets the cluster IP and the fields that depend on it.
 pub(super) fn set_address(service: &mut Value, address: &str) {
     service["spec"]["clusterIP"] = address.into();
     service["spec"]["clusterIPs"] = json!([address]);
@@ -66,12 +66,12 @@ pub(super) fn set_address(service: &mut Value, address: &str) {
     }
 }
 
-/// Its ports, where it has any. (Indexing would write a null where it has none.)
+/// The Service's ports, if any. Mutable indexing would insert a null where there are none.
 fn ports_of(service: &mut Value) -> impl Iterator<Item = &mut Value> {
     service.pointer_mut("/spec/ports").and_then(Value::as_array_mut).into_iter().flatten()
 }
 
-/// Keeps the ports that were allocated before where the client left them out. The address has been kept by the rules of the kind.
+/// Keeps the node ports that an update omits. The kind's strategy has already kept the cluster IP.
 pub(super) fn carry_over(old: Option<&Value>, new: &mut Value) {
     let Some(old) = old else { return };
     if (needs_ports(old) || is_load_balancer(old)) && !needs_ports(new) && !is_load_balancer(new) {
@@ -85,7 +85,7 @@ pub(super) fn carry_over(old: Option<&Value>, new: &mut Value) {
     if needs_ports(new) && needs_ports(old) {
         let (before, taken) = (list(old, "spec.ports"), used_ports(new));
         for port in ports_of(new).filter(|port| port["nodePort"].as_i64().unwrap_or(0) == 0) {
-            // A port is known by its name: its number may be what changes.
+            // Match by name, since the port number may be what changes.
             let same = before.iter().find(|other| text(other, "name") == text(port, "name"));
             if let Some(number) = same.and_then(|other| other["nodePort"].as_i64()).filter(|number| !taken.contains(number)) {
                 port["nodePort"] = number.into();
@@ -100,7 +100,7 @@ pub(super) fn carry_over(old: Option<&Value>, new: &mut Value) {
     }
 }
 
-/// Whether it is reached from outside the cluster.
+/// Whether the Service is reachable from outside the cluster.
 fn is_external(service: &Value) -> bool {
     matches!(kind(service), "NodePort" | "LoadBalancer") || service["spec"]["externalIPs"].as_array().is_some_and(|all| !all.is_empty())
 }
@@ -109,7 +109,7 @@ fn is_load_balancer(service: &Value) -> bool {
     kind(service) == "LoadBalancer"
 }
 
-/// Takes out what a Service of another type had and the client has only left where it was. What the client changed is for the validation to refuse.
+/// After a change of type, drops unchanged fields that only the old type has. Validation rejects those that the client changed.
 fn drop_stale_fields(old: &Value, new: &mut Value) {
     let ended = |needed: fn(&Value) -> bool| needed(old) && !needed(new);
     let (external, balanced) = (ended(is_external), ended(is_load_balancer));
@@ -129,7 +129,7 @@ fn drop_stale_fields(old: &Value, new: &mut Value) {
     }
 }
 
-/// The addresses in the cluster that a Service uses.
+/// The cluster IPs that a Service uses.
 pub(super) fn used_addresses(service: &Value) -> Vec<String> {
     let spec = &service["spec"];
     let listed = spec["clusterIPs"].as_array().into_iter().flatten();
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_update_keeps_the_ports_that_it_leaves_out() {
+    fn an_update_keeps_omitted_node_ports() {
         let old = json!({"spec": {"type": "NodePort", "ports": [{"port": 80, "protocol": "TCP", "nodePort": 30001}]}});
         let mut new = json!({"spec": {"type": "NodePort", "ports": [{"port": 81}, {"name": "b", "port": 80}]}});
         carry_over(Some(&old), &mut new);
@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn a_change_of_type_drops_what_only_the_old_type_has() {
         let old = json!({"spec": {"type": "LoadBalancer", "externalTrafficPolicy": "Cluster", "allocateLoadBalancerNodePorts": true, "loadBalancerClass": "x/y"}});
-        // The new type, a field that the client changed, and the fields that are left.
+        // The new type, a field that the client changed, and the remaining fields.
         let cases = [
             ("LoadBalancer", None, vec!["allocateLoadBalancerNodePorts", "externalTrafficPolicy", "loadBalancerClass", "type"]),
             ("NodePort", None, vec!["externalTrafficPolicy", "type"]),

@@ -17,7 +17,7 @@ fn node_port(name: &str, node_port: i64) -> Value {
     json!({"metadata": {"name": name}, "spec": {"type": "NodePort", "ports": [{"port": 80, "nodePort": node_port}]}})
 }
 
-/// The names of all allocations, ports or addresses.
+/// The names of all allocations of a resource.
 async fn allocated(api: &TestApi, resource: &StoredResource) -> Vec<String> {
     match api.server.storage.registry.list(resource, &ListQuery::default()).await.unwrap() {
         Paged::Page(listing) => listing.objects.iter().map(|one| one.name().to_owned()).collect(),
@@ -38,7 +38,7 @@ fn target(handler: &ResourceHandler) -> Target<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_creation_that_was_refused_holds_nothing() {
+async fn a_rejected_create_releases_its_allocations() {
     let api = TestApi::start().await;
     api.create(SERVICES, &node_port("a", 30001)).await;
     let (mut duplicate, mut invalid) = (node_port("a", 30002), node_port("b", 30003));
@@ -53,7 +53,7 @@ async fn a_creation_that_was_refused_holds_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_of_which_nobody_knows_keeps_what_it_took_until_the_repair() {
+async fn a_write_with_an_unknown_outcome_keeps_its_allocations_until_repair() {
     let api = TestApi::start().await;
     let server = &api.server;
     let handler = server.storage.handler("", "v1", "services").unwrap();
@@ -64,7 +64,7 @@ async fn a_write_of_which_nobody_knows_keeps_what_it_took_until_the_repair() {
     server.pipeline.allocator.allocate(write, None, &mut service, &mut held).await.unwrap();
     server.pipeline.allocator.release(&held, &Status::timeout("etcdserver: request timed out", 1)).await;
     assert_eq!(ports(&api).await, ["30001"]);
-    // The Service may still be written: it is not looked for before that can no longer be.
+    // The write may still commit, so the repair waits until it no longer can.
     for (later, left) in [(60, 1), (3600, 0)] {
         repair_once(&server.pipeline.allocator, object_meta::now().plus_seconds(later)).await.unwrap();
         assert_eq!(ports(&api).await.len(), left, "{later}");
@@ -74,7 +74,7 @@ async fn a_write_of_which_nobody_knows_keeps_what_it_took_until_the_repair() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_repair_takes_from_a_service_what_it_does_not_use() {
+async fn repair_releases_what_a_service_does_not_use() {
     let api = TestApi::start().await;
     let server = &api.server;
     let service = api.create(SERVICES, &node_port("a", 30001)).await;
@@ -87,7 +87,7 @@ async fn the_repair_takes_from_a_service_what_it_does_not_use() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_update_gives_back_what_it_replaces() {
+async fn an_update_releases_what_it_replaces() {
     let api = TestApi::start().await;
     api.create(SERVICES, &node_port("a", 30001)).await;
     let path = format!("{SERVICES}/a");
@@ -110,7 +110,7 @@ async fn an_update_gives_back_what_it_replaces() {
     api.stop().await;
 }
 
-/// Lets somebody else change the Service between an attempt and its write.
+/// Changes the Service between an attempt and its write, as a concurrent client would.
 async fn interfere(api: &TestApi) {
     let stored = StoredResource::builtin("", "services", true);
     let change = |old: Arc<tricorn_registry::Object>| async move {
@@ -121,11 +121,11 @@ async fn interfere(api: &TestApi) {
     api.server.storage.registry.update(&stored, "default", "a", WriteOptions::default(), change).await.unwrap();
 }
 
-/// What an update asks for in its first attempts, what in the last, and what the Service then has.
+/// The ports that each attempt requests, and the node ports that the Service ends up with.
 type Race = (fn(usize) -> Value, &'static [&'static str]);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_retry_meets_its_own_allocations() {
+async fn a_retry_reuses_or_releases_its_own_allocations() {
     let api = TestApi::start().await;
     let server = &api.server;
     let handler = server.storage.handler("", "v1", "services").unwrap();
@@ -134,7 +134,7 @@ async fn a_retry_meets_its_own_allocations() {
     let cases: [Race; 4] = [
         (|_| json!([{"port": 80, "protocol": "TCP", "nodePort": 30010}]), &["30010"]),
         (|attempt| json!([{"port": 80, "protocol": "TCP", "nodePort": if attempt == 0 { 30020 } else { 30021 }}]), &["30021"]),
-        // A port of nobody's choice is what the first attempt found, or chose.
+        // An unspecified node port reuses the first attempt's.
         (|attempt| json!([{"name": "new", "port": 90, "protocol": "TCP", "nodePort": if attempt == 0 { 30030 } else { 0 }}]), &["30030"]),
         (|attempt| if attempt == 0 { json!([{"port": 80, "protocol": "TCP", "nodePort": 30040}]) } else { json!(null) }, &["30001"]),
     ];
@@ -157,7 +157,7 @@ async fn a_retry_meets_its_own_allocations() {
             Ok(Some(new))
         };
         let object = server.pipeline.update_object(write, create).await.unwrap();
-        assert!(attempts.load(Ordering::Relaxed) > 1, "nobody was faster");
+        assert!(attempts.load(Ordering::Relaxed) > 1, "there was no conflict");
         assert_eq!(service_spec::used_ports(object.value()).iter().map(i64::to_string).collect::<Vec<_>>(), expected);
         assert_eq!(ports(&api).await, expected);
         api.delete(&format!("{SERVICES}/a")).await;
@@ -167,7 +167,7 @@ async fn a_retry_meets_its_own_allocations() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_retry_keeps_the_address_that_it_took() {
+async fn a_retry_keeps_its_address() {
     let api = TestApi::start().await;
     let server = &api.server;
     let handler = server.storage.handler("", "v1", "services").unwrap();
@@ -191,7 +191,7 @@ async fn a_retry_keeps_the_address_that_it_took() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_retry_on_another_service_of_that_name_inherits_nothing() {
+async fn a_retry_on_a_recreated_service_inherits_nothing() {
     let api = TestApi::start().await;
     let server = &api.server;
     let handler = server.storage.handler("", "v1", "services").unwrap();
@@ -212,7 +212,7 @@ async fn a_retry_on_another_service_of_that_name_inherits_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_creation_whose_client_has_gone_is_not_left_half_done() {
+async fn a_create_finishes_after_its_client_disconnects() {
     let api = TestApi::start().await;
     let services = api.server.storage.registry.cache(&StoredResource::builtin("", "services", true));
     let taken = api.server.storage.registry.cache(&api.server.pipeline.allocator.ports);
@@ -227,9 +227,9 @@ async fn a_creation_whose_client_has_gone_is_not_left_half_done() {
     api.stop().await;
 }
 
-/// The last finalizer of a Service with a load balancer goes with a change of its status.
+/// A status update removes the last finalizer of a LoadBalancer Service.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_that_ends_through_its_status_holds_nothing() {
+async fn deletion_through_a_status_update_releases_allocations() {
     let api = TestApi::start().await;
     let mut service = node_port("a", 30001);
     service["metadata"]["finalizers"] = json!(["example.com/keep"]);
@@ -246,10 +246,10 @@ async fn a_service_that_ends_through_its_status_holds_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_made_through_one_server_is_given_back_through_another() {
+async fn allocations_are_released_through_any_server() {
     let api = TestApi::start().await;
     let other = api.another_server();
-    // Often enough for one to be behind the other.
+    // Repeat, so that one server's cache sometimes lags.
     for _ in 0..50 {
         api.create(SERVICES, &node_port("a", 30001)).await;
         assert_eq!(other.delete(&format!("{SERVICES}/a")).await.0, 200);
@@ -261,18 +261,18 @@ async fn what_was_made_through_one_server_is_given_back_through_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_next_write_takes_is_not_given_back_by_the_last_one() {
+async fn a_write_does_not_release_what_a_later_write_allocated() {
     let api = TestApi::start().await;
     let server = &api.server;
     let handler = server.storage.handler("", "v1", "services").unwrap();
     let write = ServiceWrite { target: target(&handler), options: WriteOptions::default() };
     let read = || server.storage.registry.read(&handler.stored, "default", "a");
-    // Somebody has changed the Service and left its port alone.
+    // The first write leaves the port unchanged.
     api.create(SERVICES, &node_port("a", 30001)).await;
     let written = read().await.unwrap();
     let mut held = HeldAllocations::default();
     held.begin(written.uid(), server.pipeline.allocator.of(written.value()));
-    // By now it has another one, and is about to have the first again.
+    // Before it cleans up, a second write changes the port, and a third allocates the first port again.
     let ports_of = |port: i64| json!({"spec": {"ports": [{"port": 80, "nodePort": port}]}});
     assert_eq!(api.patch(&format!("{SERVICES}/a"), &ports_of(30002)).await.0, 200);
     let current = read().await.unwrap();
@@ -285,7 +285,7 @@ async fn what_the_next_write_takes_is_not_given_back_by_the_last_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_end_of_a_service_looks_at_what_it_had_alone() {
+async fn deleting_a_service_leaves_stray_allocations_to_repair() {
     let api = TestApi::start().await;
     let server = &api.server;
     let service = api.create(SERVICES, &node_port("a", 30001)).await;
@@ -300,7 +300,7 @@ async fn the_end_of_a_service_looks_at_what_it_had_alone() {
 
 const RANGES: &str = "/apis/networking.k8s.io/v1/servicecidrs";
 
-/// Makes a ServiceCIDR that does not vanish, and says whether it is ready.
+/// Creates a ServiceCIDR with a finalizer and the given `Ready` status.
 async fn range(api: &TestApi, name: &str, cidr: &str, ready: &str) {
     let metadata = json!({"name": name, "finalizers": ["example.com/keep"]});
     api.create(RANGES, &json!({"metadata": metadata, "spec": {"cidrs": [cidr, "fd00::/112"]}})).await;
@@ -309,13 +309,13 @@ async fn range(api: &TestApi, name: &str, cidr: &str, ready: &str) {
     assert_eq!(code, 200, "{response}");
 }
 
-/// A Service without a name, with an address or without one.
+/// A Service with a generated name and this cluster IP, which may be empty.
 fn unnamed(address: &str) -> Value {
     json!({"metadata": {"generateName": "s-"}, "spec": {"clusterIP": address, "ports": [{"port": 80}]}})
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_address_is_of_a_range_that_is_open() {
+async fn addresses_come_only_from_ready_ranges() {
     let api = TestApi::start().await;
     range(&api, "open", "10.60.0.0/29", "True").await;
     range(&api, "closed", "10.61.0.0/29", "False").await;
@@ -340,9 +340,9 @@ async fn an_address_is_of_a_range_that_is_open() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn when_a_range_is_full_the_next_one_gives() {
+async fn a_full_range_spills_into_the_next() {
     let api = TestApi::start().await;
-    // In place of the one that a cluster has from its start.
+    // Replaces the default range.
     range(&api, "kubernetes", "10.60.0.0/30", "True").await;
     range(&api, "more", "10.61.0.0/30", "True").await;
     let mut last = Value::Null;
@@ -364,7 +364,7 @@ fn with_ports(name: &str, count: u32) -> Value {
     json!({"metadata": {"name": name}, "spec": {"type": "NodePort", "ports": ports}})
 }
 
-/// Among three hundred ports that are drawn with no regard to each other, two are the same.
+/// Three hundred independent random ports would almost certainly collide.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_port_is_given_twice_to_one_service() {
     let api = TestApi::start().await;
@@ -377,7 +377,7 @@ async fn no_port_is_given_twice_to_one_service() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_ports_are_found_and_who_needs_more_keeps_none() {
+async fn the_last_free_ports_are_found_and_a_failed_create_keeps_none() {
     let api = TestApi::start().await;
     let (server, free) = (&api.server, [30005, 31000]);
     let others = (30000..=32767).filter(|port| !free.contains(port)).map(|port: i64| async move {
@@ -394,16 +394,16 @@ async fn the_last_ports_are_found_and_who_needs_more_keeps_none() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_address_of_a_service_stays_taken() {
+async fn an_address_in_use_stays_allocated() {
     let api = TestApi::start().await;
     let addresses = &api.server.pipeline.allocator.addresses;
     let service = api.create(SERVICES, &node_port("a", 30001)).await;
     let address = service["spec"]["clusterIP"].as_str().unwrap();
     let path = format!("/apis/networking.k8s.io/v1/ipaddresses/{address}");
-    // Somebody deletes what says so.
+    // A client deletes the IPAddress.
     assert_eq!(api.delete(&path).await.0, 200);
     assert_eq!(allocated(&api, addresses).await, [address]);
-    // Nobody has ever said so.
+    // The allocations are missing from the store.
     for (resource, name) in [(addresses, address), (&api.server.pipeline.allocator.ports, "30001")] {
         api.server.storage.registry.update(resource, "", name, WriteOptions::default(), |_| async { Ok(Step::Delete) }).await.unwrap();
         assert!(allocated(&api, resource).await.is_empty());
@@ -428,14 +428,14 @@ async fn an_address_in_use_is_never_free() {
     assert_eq!((code, &response["details"]["uid"]), (200, &before["metadata"]["uid"]));
     let (_, releasable_after) = api.get(&path, "application/json").await;
     assert_ne!(releasable_after["metadata"]["uid"], before["metadata"]["uid"]);
-    // It went and came in one write: there was no moment between.
+    // It was replaced in a single write.
     let revision = |object: &Value| object["metadata"]["resourceVersion"].as_str().unwrap().parse::<i64>().unwrap();
     assert_eq!(revision(&releasable_after), revision(&last) + 1);
     api.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_default_range_comes_back_whenever_it_is_deleted() {
+async fn the_default_range_is_recreated_after_deletion() {
     let api = TestApi::start().await;
     let keeping = tokio::spawn(default_range::maintain(api.server.pipeline.allocator.clone()));
     let cache = api.server.storage.registry.cache(&api.server.pipeline.allocator.ranges);
@@ -453,7 +453,7 @@ async fn the_default_range_comes_back_whenever_it_is_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn people_are_told_once_of_a_default_range_that_is_another() {
+async fn a_mismatched_default_range_is_reported_once() {
     let api = TestApi::start().await;
     let server = &api.server;
     range(&api, "kubernetes", "10.60.0.0/24", "True").await;
@@ -463,15 +463,15 @@ async fn people_are_told_once_of_a_default_range_that_is_another() {
         default_range::reconcile(&server.pipeline.allocator, Some(found.as_ref()), &mut warned).await.unwrap();
     }
     let (_, events) = api.get("/api/v1/namespaces/default/events", "application/json").await;
-    let said: Vec<_> =
+    let messages: Vec<_> =
         events["items"].as_array().unwrap().iter().map(|event| (&event["involvedObject"]["uid"], &event["message"])).collect();
     let words = "The default ServiceCIDR [10.60.0.0/24 fd00::/112] does not match the controller flag configurations [10.43.0.0/16]";
-    assert_eq!(said, [(&json!(found.uid()), &json!(words))]);
+    assert_eq!(messages, [(&json!(found.uid()), &json!(words))]);
     api.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn addresses_that_another_kubernetes_has_given_go_with_their_services() {
+async fn imported_addresses_are_released_with_their_services() {
     let api = TestApi::start().await;
     let (server, addresses) = (&api.server, &api.server.pipeline.allocator.addresses);
     let mut service = node_port("a", 30001);

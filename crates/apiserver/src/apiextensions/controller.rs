@@ -1,4 +1,4 @@
-//! From a CustomResourceDefinition that somebody wrote to one that is established, and to its end.
+//! The CRD controller: accepts names, establishes CRDs, and deletes the objects of terminating ones.
 
 use super::CustomResources;
 use super::naming::{CrdNaming, NamingResult, resolve_names};
@@ -14,42 +14,40 @@ use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 use tricorn_meta::{Status, UserInfo};
 use tricorn_registry::{Object, Predicate, Step, Version, Watch, WriteOptions};
 use tricorn_schema::kinds::is_guarded;
 
-/// Pause before what broke is begun again, and before a cleanup that is not done is looked at again: whoever holds its objects writes to them and not to
-/// the definition.
+/// The delay before a failure is retried. Unfinished cleanups are polled at this interval too, because removing an object's finalizer does
+/// not change the CRD.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// One cleanup deletes at most this many objects before others get their turn, so many of them at a time.
+/// One cleanup pass deletes at most this many objects, so that other CRDs get their turn.
 const MAX_DELETES_PER_PASS: usize = 1024;
 const MAX_CONCURRENT_DELETES: usize = 16;
 
 /// Runs the controller until shutdown.
 pub(crate) async fn run(resources: Arc<CustomResources>) {
     let mut leadership = resources.storage.registry.store().leadership();
-    let mut failed_at = None;
     loop {
-        if let Err(error) = run_once(&resources, &mut leadership, |now| now.is_leader).await {
-            // Log once, until the handlers have been synced to a newer revision.
-            let revision = *resources.revision.borrow();
-            if failed_at.replace(revision) != Some(revision) {
-                tracing::warn!(%error, "failed to watch CustomResourceDefinitions; retrying");
-            }
+        if let Err(error) = run_once(&resources, &mut leadership, |now| now.is_leader).await
+            && !resources.is_failing.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!(%error, "failed to watch CustomResourceDefinitions; retrying");
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-/// `leads` reads out of `leadership` whether this server leads.
+/// Runs until a watch fails. `is_leader` reads from `leadership` whether this server is the leader.
 async fn run_once<L>(resources: &CustomResources, leadership: &mut watch::Receiver<L>, is_leader: fn(&L) -> bool) -> Result<(), Status> {
-    // Side by side: what is served does not wait for what is written.
+    // Run concurrently, so that serving a new CRD does not wait for status writes.
     tokio::try_join!(resources.sync_handlers(), run_reconciler(&resources.pipeline, leadership, is_leader)).map(drop)
 }
 
-/// Looks after the definitions whenever they change, or the leader does.
+/// Reconciles all CRDs whenever one changes or the leader does.
 async fn run_reconciler<L>(pipeline: &WritePipeline, leadership: &mut watch::Receiver<L>, is_leader: fn(&L) -> bool) -> Result<(), Status> {
     let stored = crd_resource();
     let (mut all, _, mut changes) = pipeline.storage.registry.watch_list(&stored, None, Version::Any, Predicate::all()).await?;
@@ -65,7 +63,7 @@ async fn run_reconciler<L>(pipeline: &WritePipeline, leadership: &mut watch::Rec
                     changed?;
                     break;
                 }
-                // A new leader goes on where the last one stopped, whether a definition changes or not.
+                // A new leader must resume cleanups even if no CRD changes.
                 changed = leadership.changed() => changed.map_err(|_| Status::service_unavailable("the store has stopped"))?,
                 () = tokio::time::sleep(RETRY_DELAY), if !done => {}
             }
@@ -79,7 +77,7 @@ async fn next_change(changes: &mut Watch) -> Result<(), Status> {
     Ok(())
 }
 
-/// Establishes new CRDs, then finalizes terminating ones. One CRD's failure does not block the others. Returns whether nothing is left to do.
+/// Establishes new CRDs, then finalizes terminating ones. One CRD's failure does not block the others. Returns whether all are done.
 ///
 /// `failing` holds the CRDs whose last attempt failed, so that only the first failure and the recovery are logged.
 async fn reconcile(pipeline: &WritePipeline, results: &[CrdNaming<'_>], is_leader: bool, failing: &mut HashSet<String>) -> bool {
@@ -105,27 +103,27 @@ async fn reconcile(pipeline: &WritePipeline, results: &[CrdNaming<'_>], is_leade
     done
 }
 
-/// Writes down what has become of the names and how far the definition is, once.
-async fn establish(pipeline: &WritePipeline, crd: &Arc<Object>, results: &NamingResult) -> Result<(), Status> {
-    write_status(pipeline, crd, &desired_status(crd.value(), results)).await
+/// Writes the accepted names and the conditions, if they have changed.
+async fn establish(pipeline: &WritePipeline, crd: &Arc<Object>, naming: &NamingResult) -> Result<(), Status> {
+    write_status(pipeline, crd, &desired_status(crd.value(), naming)).await
 }
 
-/// Gives a definition the status `next`, if it is still the newest.
+/// Sets the CRD's status to `next`, unless the CRD has changed since it was read.
 async fn write_status(pipeline: &WritePipeline, crd: &Arc<Object>, next: &Value) -> Result<(), Status> {
-    // Most wake-ups change nothing: that is seen without the store.
+    // Most passes change nothing and need no request to the store.
     if *next == crd.value()["status"] {
         return Ok(());
     }
     let Some(handler) = &pipeline.storage.any_version("apiextensions.k8s.io", "customresourcedefinitions") else { return Ok(()) };
     let target = Target { handler, subresource: "status", namespace: "", name: crd.name() };
     let parameters = &WriteParameters::internal();
-    // What has changed meanwhile is judged anew when that is heard of.
+    // A CRD that has changed is reconciled again when its event arrives.
     let change = |current: Arc<Object>| async move {
         if current.revision() != crd.revision() {
             return Ok(Step::Keep);
         }
         let mut whole = current.value().clone();
-        // The list of conditions is there before its first one, and nobody's.
+        // Pretend that the empty list existed, so that no field manager owns the list itself.
         let mut before = whole.clone();
         if before["status"]["conditions"].is_null() {
             before["status"]["conditions"] = json!([]);
@@ -140,17 +138,17 @@ async fn write_status(pipeline: &WritePipeline, crd: &Arc<Object>, next: &Value)
     }
 }
 
-/// The status that a definition is to have.
-fn desired_status(crd: &Value, results: &NamingResult) -> Value {
+/// The status that a CRD should have.
+fn desired_status(crd: &Value, naming: &NamingResult) -> Value {
     let mut next = crd["status"].clone();
-    next["acceptedNames"] = results.accepted.clone();
-    match &results.conflict {
+    next["acceptedNames"] = naming.accepted.clone();
+    match &naming.conflict {
         None => condition(&mut next, "NamesAccepted", true, "NoConflicts", "no conflicts found"),
         Some((reason, message)) => condition(&mut next, "NamesAccepted", false, reason, message),
     }
-    // Who has been served once goes on under the names of then.
+    // An established CRD stays established under its accepted names.
     if !holds(crd, ESTABLISHED) {
-        match results.conflict {
+        match naming.conflict {
             None => condition(&mut next, ESTABLISHED, true, "InitialNamesAccepted", "the initial names have been accepted"),
             Some(_) => condition(&mut next, ESTABLISHED, false, "NotAccepted", "not all names are accepted"),
         }
@@ -161,7 +159,7 @@ fn desired_status(crd: &Value, results: &NamingResult) -> Value {
     next
 }
 
-/// Whether a group of Kubernetes' own is used with its leave. Definitions of such groups that say neither are refused when they are written.
+/// The approval condition of a CRD in a protected Kubernetes group. Validation rejects such CRDs without the annotation.
 fn approval(crd: &Value) -> Option<(bool, &'static str, String)> {
     let is_guarded = crd["spec"]["group"].as_str().is_some_and(is_guarded);
     let note = crd["metadata"]["annotations"]["api-approved.kubernetes.io"].as_str().filter(|_| is_guarded)?;
@@ -172,14 +170,15 @@ fn approval(crd: &Value) -> Option<(bool, &'static str, String)> {
     })
 }
 
-/// Deletes what a terminating definition defined, then lets it go. Says whether it is done: finalizers may hold some of the objects.
+/// Deletes the objects of a terminating CRD and then removes its finalizer. Returns `false` while objects remain, which finalizers may
+/// keep.
 async fn finalize(pipeline: &WritePipeline, crd: &Arc<Object>) -> Result<bool, Status> {
     if !object_meta::finalizers(crd.value()).iter().any(|name| name == CLEANUP_FINALIZER) {
         return Ok(true);
     }
     if let Some(handler) = stored_handler(&pipeline.storage.handlers.load_full(), crd) {
         let objects = pipeline.storage.list_all(&handler.stored, Version::Latest).await?;
-        // Only if it is still there after they were listed are they its own, and not those of a later one of its name.
+        // Check the UID after listing, or the objects could belong to a newer CRD of the same name.
         match pipeline.storage.registry.read(&crd_resource(), "", crd.name()).await {
             Ok(current) if current.uid() == crd.uid() => delete_objects(pipeline, &handler, objects).await?,
             Err(err) if !err.is_not_found() => return Err(err),
@@ -187,7 +186,7 @@ async fn finalize(pipeline: &WritePipeline, crd: &Arc<Object>) -> Result<bool, S
         }
         let left = pipeline.storage.list_all(&handler.stored, Version::Latest).await?.len();
         if left > 0 {
-            tracing::debug!(definition = crd.name(), left, "objects are still there");
+            tracing::debug!(definition = crd.name(), left, "waiting for custom objects to be deleted");
             let mut waiting = crd.value()["status"].clone();
             condition(&mut waiting, TERMINATING, true, "InstanceDeletionInProgress", "CustomResource deletion is in progress");
             write_status(pipeline, crd, &waiting).await?;
@@ -210,7 +209,7 @@ async fn finalize(pipeline: &WritePipeline, crd: &Arc<Object>) -> Result<bool, S
     }
 }
 
-/// Deletes a batch of what is not on its way out yet. One that cannot be deleted keeps none of the others.
+/// Deletes a batch of the objects that are not terminating yet. One failure does not stop the others.
 async fn delete_objects(pipeline: &WritePipeline, handler: &ResourceHandler, objects: Vec<Arc<Object>>) -> Result<(), Status> {
     let context = &RequestContext::internal(UserInfo::new("system:apiserver", ["system:masters"]));
     let live = objects.into_iter().filter(|object| !object_meta::is_terminating(object.value()));
@@ -218,7 +217,7 @@ async fn delete_objects(pipeline: &WritePipeline, handler: &ResourceHandler, obj
         let target = Target { handler, subresource: "", namespace: object.namespace(), name: object.name() };
         let parameters = DeleteParameters { uid: Some(object.uid().to_owned()), ..DeleteParameters::default() };
         match delete_object(pipeline, context, target, &parameters).await {
-            // In a conflict, another has its name by now.
+            // A conflict means that a new object has taken the name.
             Err(err) if !matches!(err.code(), 404 | 409) => Err(err),
             _ => Ok(()),
         }

@@ -1,4 +1,4 @@
-//! The names of custom kinds. Of those that a definition asks for it gets what no other of its group has.
+//! Resolves name conflicts between CRDs. A CRD gets each requested name that no other CRD of its group has.
 
 use crate::object_meta;
 use serde_json::{Value, json};
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tricorn_meta::field::aggregate;
 use tricorn_registry::Object;
 
-/// What definitions name, and what is wrong where others have that name.
+/// The fields of `spec.names`, and the condition reason for a conflict in each.
 const FIELDS: [(&str, &str); 5] = [
     ("plural", "PluralConflict"),
     ("singular", "SingularConflict"),
@@ -16,18 +16,18 @@ const FIELDS: [(&str, &str); 5] = [
     ("listKind", "ListKindConflict"),
 ];
 
-/// What has become of the names that a definition asks for.
+/// The outcome for one CRD's requested names.
 pub(super) struct NamingResult {
-    /// All that it has now, of which some may be from before.
+    /// The new `acceptedNames`. A conflicting field keeps its previous value.
     pub accepted: Value,
-    /// What it asks for and does not get: the reason for machines, and the one for people.
+    /// The reason and message of the last conflict.
     pub conflict: Option<(&'static str, String)>,
 }
 
-/// A definition, and what has become of its names.
+/// A CRD and the outcome for its names.
 pub(super) type CrdNaming<'a> = (&'a Arc<Object>, NamingResult);
 
-/// Names of a group that belong to somebody.
+/// The names that are taken within a group.
 #[derive(Default)]
 struct TakenNames<'a> {
     resources: HashSet<&'a str>,
@@ -35,7 +35,7 @@ struct TakenNames<'a> {
 }
 
 impl<'a> TakenNames<'a> {
-    /// The names that compete for a field.
+    /// The set of names that a field competes in.
     fn of(&mut self, field: &str) -> &mut HashSet<&'a str> {
         if matches!(field, "kind" | "listKind") { &mut self.kinds } else { &mut self.resources }
     }
@@ -55,7 +55,7 @@ impl<'a> TakenNames<'a> {
                 conflict = Some((reason, aggregate(&lost)));
             }
         }
-        // Names of one definition may be the same.
+        // Take the names only now, because one CRD may use the same name in several fields.
         granted.into_iter().for_each(|field| self.of(field).extend(name_list(&wanted[field])));
         object_meta::put_field(&mut accepted, "categories", wanted.get("categories").cloned());
         for needed in ["plural", "kind"] {
@@ -65,7 +65,7 @@ impl<'a> TakenNames<'a> {
     }
 }
 
-/// One name, or several.
+/// The value of a field that holds one name or a list.
 fn name_list(names: &Value) -> Vec<&str> {
     match names {
         Value::Array(names) => names.iter().filter_map(Value::as_str).collect(),
@@ -73,8 +73,8 @@ fn name_list(names: &Value) -> Vec<&str> {
     }
 }
 
-/// Judges the names that definitions ask for; the answer has them by name. Nobody loses what they have, and who came first is served first, whichever
-/// server looks.
+/// Resolves the names of all CRDs, and returns them sorted by name. Accepted names are never taken away and older CRDs win, so every server
+/// gets the same result.
 pub(super) fn resolve_names(all: &[Arc<Object>]) -> Vec<CrdNaming<'_>> {
     let group = |crd: &Value| crd["spec"]["group"].as_str().unwrap_or_default().to_owned();
     let mut taken: HashMap<String, TakenNames<'_>> = HashMap::new();
@@ -97,7 +97,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    /// A definition that was made at this moment, with more names or others.
+    /// A CRD with this creation time, whose default names are overridden by `names`.
     fn definition(plural: &str, created: u8, names: &Value) -> Value {
         let singular = plural.trim_end_matches('s');
         let mut all = json!({"plural": plural, "singular": singular, "kind": plural, "listKind": format!("{plural}List")});
@@ -106,7 +106,7 @@ mod tests {
         json!({"metadata": metadata, "spec": {"group": "sea.example", "names": all}})
     }
 
-    /// One that has all its names.
+    /// A CRD whose names have all been accepted.
     fn accepted_definition(plural: &str, created: u8, names: &Value) -> Value {
         let mut crd = definition(plural, created, names);
         crd["status"]["acceptedNames"] = crd["spec"]["names"].clone();
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn names_belong_to_who_has_them() {
+    fn conflicts_are_resolved_in_favour_of_the_owner() {
         let used = |name: &str| format!("\"{name}\" is already in use");
         let none = &json!({});
         for (what, other, asked, expected) in [
@@ -144,13 +144,13 @@ mod tests {
             ),
             ("a kind", accepted_definition("tridents", 3, none), json!({"kind": "tridents"}), Some(("KindConflict", used("tridents")))),
             (
-                "the last complaint counts",
+                "the last conflict is reported",
                 accepted_definition("tridents", 3, none),
                 json!({"singular": "trident", "listKind": "tridents"}),
                 Some(("ListKindConflict", used("tridents"))),
             ),
-            ("who came first", definition("tridents", 1, none), json!({"kind": "tridents"}), Some(("KindConflict", used("tridents")))),
-            ("who came later", definition("tridents", 3, none), json!({"kind": "tridents"}), None),
+            ("an older CRD", definition("tridents", 1, none), json!({"kind": "tridents"}), Some(("KindConflict", used("tridents")))),
+            ("a newer CRD", definition("tridents", 3, none), json!({"kind": "tridents"}), None),
             ("one name for both", definition("tridents", 3, none), json!({"singular": "crowns"}), None),
         ] {
             let found = results([definition("crowns", 2, &asked), other]).remove(0);
@@ -159,9 +159,9 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_free_again_goes_to_one() {
+    fn a_freed_name_goes_to_the_oldest_crd() {
         let asked = &json!({"kind": "Trident"});
-        // Both have been refused while it was taken.
+        // Both were refused the name while it was taken.
         let waiting = |plural: &str, created: u8| {
             let mut crd = definition(plural, created, asked);
             crd["status"]["acceptedNames"] = json!({"plural": plural, "kind": ""});
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_not_to_be_had_leaves_the_others() {
+    fn a_conflict_does_not_block_the_other_names() {
         let mut crowns = definition("crowns", 2, &json!({"kind": "Crown", "shortNames": ["c", "tridents"], "categories": ["all"]}));
         crowns["status"]["acceptedNames"] = json!({"plural": "crowns", "kind": "Crown", "shortNames": ["c"]});
         let found =

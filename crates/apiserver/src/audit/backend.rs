@@ -1,4 +1,4 @@
-//! The way of events to one place where they are kept: a queue of bounded size, and a task that hands on what has gathered.
+//! An audit backend: a bounded queue, and a task that writes its events to a sink in batches.
 
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
@@ -8,23 +8,23 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Events that wait take no more than this. Large ones have room of their own, so that whoever sends large objects does not crowd out the rest.
+/// The memory budget of queued events. Large events have a second budget, so that they cannot displace small ones.
 const MAX_QUEUE_BYTES: usize = 32 << 20;
 const LARGE_EVENT_BYTES: usize = 16 << 10;
-/// No more of them are handed on at once, nor a further one when they have so many bytes.
+/// A batch ends when it reaches either limit.
 const MAX_BATCH_EVENTS: usize = 400;
 const MAX_BATCH_BYTES: usize = 1 << 20;
-/// A request waits for its event no longer than this.
+/// How long a request waits for its event to be written.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What requests have to do with the fate of their events.
+/// Whether requests wait for their audit events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuditMode {
-    /// They do not wait. Events for which the queue has no room are lost, and counted.
+    /// Requests do not wait. When the queue is full, events are dropped and counted.
     Batch,
-    /// They wait until their events are kept, or that has failed.
+    /// Requests wait until their events have been written or the write has failed.
     Blocking,
-    /// The same, and a request whose coming could not be written down is refused.
+    /// Like `Blocking`, and a request fails if its `RequestReceived` event cannot be written.
     BlockingStrict,
 }
 
@@ -36,24 +36,24 @@ impl FromStr for AuditMode {
             "batch" => Ok(Self::Batch),
             "blocking" => Ok(Self::Blocking),
             "blocking-strict" => Ok(Self::BlockingStrict),
-            _ => Err("want batch, blocking or blocking-strict"),
+            _ => Err("expected batch, blocking or blocking-strict"),
         }
     }
 }
 
-/// A place where events are kept.
+/// A destination for audit events.
 pub(super) trait Sink: Send + 'static {
-    /// What it is called in metrics and in the log.
+    /// Its name in metrics and in the log.
     const NAME: &'static str;
-    /// How long events that nobody waits for gather.
+    /// How long a batch waits for more events if no request is waiting for it.
     const BATCH_DELAY: Duration;
 
-    /// Keeps these, each of which is one line of JSON without its end.
+    /// Writes events. Each is one line of JSON without the newline.
     fn write_batch(&mut self, events: Vec<Bytes>) -> impl Future<Output = Result<(), String>> + Send;
 }
 
 struct Entry {
-    /// None for who only wants to know when those before have been handed on.
+    /// `None` for a flush, which only waits for the earlier entries.
     event: Option<Bytes>,
     written: Option<oneshot::Sender<bool>>,
     _budget: Option<OwnedSemaphorePermit>,
@@ -62,11 +62,11 @@ struct Entry {
 pub(super) struct Backend {
     pub name: &'static str,
     pub mode: AuditMode,
-    /// Events that were not kept.
+    /// Events that were dropped or could not be written.
     pub lost: Counter,
-    /// Bounded by `rooms`.
+    /// Bounded by `budgets`.
     queue: mpsc::UnboundedSender<Entry>,
-    /// For small events, and for large ones.
+    /// The free bytes in the queue for small events, and for large ones.
     budgets: [Arc<Semaphore>; 2],
     _task: AbortOnDropHandle<()>,
 }
@@ -89,7 +89,7 @@ impl Backend {
         self.queue.send(Entry { event: Some(event.clone()), written, _budget: Some(budget) }).is_ok()
     }
 
-    /// Queues an event if there is room now, and says whether there was.
+    /// Queues an event without waiting. Returns `false` if the queue is full.
     pub(super) fn offer(&self, event: &Bytes) -> bool {
         let (budget, bytes) = self.budget(event);
         let is_queued = budget.try_acquire_many_owned(bytes).is_ok_and(|budget| self.push(event, None, budget));
@@ -97,7 +97,7 @@ impl Backend {
         is_queued
     }
 
-    /// The same, but waits for room and for the event to be kept where the mode says so. `false`: it is not known to be kept.
+    /// Queues an event, and in the blocking modes waits for it to be written. Returns `false` if it may be lost.
     pub(super) async fn send(&self, event: &Bytes) -> bool {
         if self.mode == AuditMode::Batch {
             return self.offer(event);
@@ -112,18 +112,18 @@ impl Backend {
         matches!(tokio::time::timeout(WRITE_TIMEOUT, sent).await, Ok(Ok(true)))
     }
 
-    /// Waits until all that has been queued has been handed on.
+    /// Waits until all queued events have been written.
     pub(super) async fn flush(&self) {
         let (written, result) = oneshot::channel();
         if self.queue.send(Entry { event: None, written: Some(written), _budget: None }).is_ok()
             && tokio::time::timeout(WRITE_TIMEOUT, result).await.is_err()
         {
-            tracing::error!(backend = self.name, "audit events that still wait are lost");
+            tracing::error!(backend = self.name, "timed out flushing audit events; queued events are lost");
         }
     }
 }
 
-/// Counts an event as lost if whoever brings it stops waiting for room.
+/// Counts an event as lost if its sender stops waiting for space in the queue.
 struct LossGuard<'a>(&'a Counter);
 
 impl Drop for LossGuard<'_> {
@@ -140,10 +140,10 @@ async fn run<S: Sink>(mut sink: S, mut entries: mpsc::UnboundedReceiver<Entry>, 
         let count = events.len() as u64;
         let written = if count == 0 { Ok(()) } else { sink.write_batch(events).await };
         match &written {
-            Err(why) if !is_failing => tracing::error!(backend = S::NAME, why, "audit events are being lost"),
+            Err(why) if !is_failing => tracing::error!(backend = S::NAME, why, "failed to write audit events"),
             Ok(()) if lost.get() > reported => {
                 let before = std::mem::replace(&mut reported, lost.get());
-                tracing::error!(backend = S::NAME, events = reported - before, "audit events have been lost; they are kept again");
+                tracing::error!(backend = S::NAME, events = reported - before, "audit events are being written again after some were lost");
             }
             _ => {}
         }
@@ -155,7 +155,7 @@ async fn run<S: Sink>(mut sink: S, mut entries: mpsc::UnboundedReceiver<Entry>, 
     }
 }
 
-/// What is there, and while nobody waits for any of it, what comes within `time`.
+/// Collects the queued entries. While no request waits for any of them, also collects those that arrive within `time`.
 async fn collect_batch(first: Entry, entries: &mut mpsc::UnboundedReceiver<Entry>, time: Duration) -> Vec<Entry> {
     let until = tokio::time::Instant::now() + time;
     let (mut batch, mut bytes, mut is_awaited, mut next) = (Vec::new(), 0, false, Some(first));

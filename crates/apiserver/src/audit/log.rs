@@ -1,4 +1,4 @@
-//! Events in a file, one a line.
+//! The audit log backend: one JSON event per line of a file.
 
 use super::backend::{AuditMode, Sink};
 use super::rotated_file::{RotatedFile, Rotation};
@@ -9,14 +9,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A file for audit events.
+/// The settings of the audit log file.
 #[derive(Clone, Debug)]
 pub struct AuditLog {
     /// `-` is standard output.
     pub path: PathBuf,
     /// Whether requests wait for it.
     pub mode: AuditMode,
-    /// When it is full.
+    /// When the file is rotated.
     pub rotation: Rotation,
 }
 

@@ -1,11 +1,11 @@
-//! What is written down of which request: kube-apiserver's audit `Policy`. No I/O.
+//! kube-apiserver's audit `Policy`: which requests are audited, and at which level. No I/O.
 
 use crate::http::RequestInfo;
 use serde::de::IgnoredAny;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use tricorn_meta::UserInfo;
 
-/// How much is written down; each has all of those before it.
+/// How much of a request is recorded. Each level includes the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Level {
     None,
@@ -14,7 +14,7 @@ pub(super) enum Level {
     RequestResponse,
 }
 
-/// When it is.
+/// The point in a request's life at which an event is emitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Stage {
     RequestReceived,
@@ -23,7 +23,7 @@ pub(super) enum Stage {
     Panic,
 }
 
-/// Which requests are audited, and how closely. A field that is not known is refused: a rule with a misspelt one would be about every request.
+/// An audit policy. Unknown fields are rejected, because a rule with a misspelled field would match every request.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Policy {
@@ -31,9 +31,9 @@ pub(super) struct Policy {
     kind: String,
     #[serde(default, rename = "metadata")]
     _metadata: IgnoredAny,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "null_as_empty")]
     rules: Vec<Rule>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "null_as_empty")]
     omit_stages: Vec<Stage>,
     #[serde(default)]
     omit_managed_fields: bool,
@@ -43,13 +43,19 @@ pub(super) struct Policy {
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 struct Rule {
     level: Option<Level>,
+    #[serde(deserialize_with = "null_as_empty")]
     users: Vec<String>,
+    #[serde(deserialize_with = "null_as_empty")]
     user_groups: Vec<String>,
+    #[serde(deserialize_with = "null_as_empty")]
     verbs: Vec<String>,
+    #[serde(deserialize_with = "null_as_empty")]
     resources: Vec<Resources>,
+    #[serde(deserialize_with = "null_as_empty")]
     namespaces: Vec<String>,
-    #[serde(rename = "nonResourceURLs")]
+    #[serde(rename = "nonResourceURLs", deserialize_with = "null_as_empty")]
     paths: Vec<String>,
+    #[serde(deserialize_with = "null_as_empty")]
     omit_stages: Vec<Stage>,
     omit_managed_fields: Option<bool>,
 }
@@ -57,12 +63,20 @@ struct Rule {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 struct Resources {
+    #[serde(deserialize_with = "null_as_empty")]
     group: String,
+    #[serde(deserialize_with = "null_as_empty")]
     resources: Vec<String>,
+    #[serde(deserialize_with = "null_as_empty")]
     resource_names: Vec<String>,
 }
 
-/// What a policy wants of one request.
+/// As upstream, a key without a value is an empty list or string.
+fn null_as_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(deserializer: D) -> Result<T, D::Error> {
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
+}
+
+/// What the policy prescribes for one request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct RuleOutcome {
     pub level: Level,
@@ -71,13 +85,13 @@ pub(super) struct RuleOutcome {
 }
 
 impl Policy {
-    /// Reads a file's text. An error names the field.
+    /// Parses and validates a policy file.
     pub(super) fn read(text: &str) -> Result<Self, String> {
         // Without a source snippet the error fits on one log line.
         let options = serde_saphyr::options! { with_snippet: false };
         let policy: Self = serde_saphyr::from_str_with_options(text, options).map_err(|error| error.to_string())?;
         if policy.api_version != "audit.k8s.io/v1" || policy.kind != "Policy" {
-            return Err("want apiVersion audit.k8s.io/v1 and kind Policy".to_owned());
+            return Err("expected apiVersion audit.k8s.io/v1 and kind Policy".to_owned());
         }
         if policy.rules.is_empty() {
             return Err("loaded illegal policy with 0 rules".to_owned());
@@ -88,7 +102,7 @@ impl Policy {
         }
     }
 
-    /// What the first rule wants that the request matches; `None`: nothing. Who could not log in is no user and in no group.
+    /// Applies the first matching rule. `None` means that the request is not audited. An unauthenticated request has an empty user.
     pub(super) fn evaluate(&self, user: &UserInfo, info: &RequestInfo) -> Option<RuleOutcome> {
         let rule = self.rules.iter().find(|rule| rule.matches(user, info))?;
         Some(RuleOutcome {
@@ -99,7 +113,7 @@ impl Policy {
     }
 }
 
-/// An empty list says nothing.
+/// An empty list matches everything.
 fn allows(list: &[String], is_match: impl Fn(&str) -> bool) -> bool {
     list.is_empty() || list.iter().any(|entry| is_match(entry))
 }
@@ -114,12 +128,12 @@ impl Rule {
         let is_group = |group: &str| matches!(group, "" | "*") || tricorn_meta::names::dns1123_subdomain(group).is_empty();
         let faults = [
             (self.level.is_none(), "level: Required value"),
-            (!self.paths.iter().all(is_path), "nonResourceURLs: want paths that begin with '/', with '*' at their end or nowhere"),
+            (!self.paths.iter().all(is_path), "nonResourceURLs: a path must start with '/' and may have '*' only at its end"),
             (
                 !self.paths.is_empty() && self.is_of_resources(),
                 "nonResourceURLs: rules cannot apply to both regular resources and non-resource URLs",
             ),
-            (!self.resources.iter().all(|some| is_group(&some.group)), "resources: want a group without its version, such as apps"),
+            (!self.resources.iter().all(|some| is_group(&some.group)), "resources: expected a group without its version, such as apps"),
             (
                 self.resources.iter().any(|some| some.resources.is_empty() && !some.resource_names.is_empty()),
                 "resources: using resourceNames requires at least one resource",
@@ -174,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_is_about_what_all_its_lists_allow() {
+    fn a_rule_matches_when_all_its_lists_match() {
         let paths = [
             "/api/v1/namespaces/n/pods/a",
             "/api/v1/namespaces/n/pods/b/log",
@@ -214,7 +228,15 @@ mod tests {
     }
 
     #[test]
-    fn what_would_not_do_what_it_seems_to_is_refused() {
+    fn empty_values_are_empty_lists_and_bare_names_are_strings() {
+        let text = "apiVersion: audit.k8s.io/v1\nkind: Policy\nomitStages:\nrules:\n- level: None\n  verbs:\n  resources:\n  - group:\n  namespaces: [no, 123]\n";
+        assert_eq!(Policy::read(text).unwrap().rules[0].namespaces, ["no", "123"]);
+        let error = Policy::read(&text.replace("None", "All")).unwrap_err();
+        assert!(error.contains("line 5") && !error.contains('\n'), "{error}");
+    }
+
+    #[test]
+    fn invalid_policies_are_rejected() {
         for (rules, words) in [
             ("", "0 rules"),
             ("{}", "rules[0].level: Required"),

@@ -1,4 +1,4 @@
-//! What is known of one audited request, and the events that tell it.
+//! The audit record of one request, and the events made from it.
 
 use super::Audit;
 use super::policy::{Level, RuleOutcome, Stage};
@@ -18,23 +18,23 @@ use std::sync::Arc;
 use std::time::SystemTime;
 use tricorn_meta::{Status, Timestamp, UserInfo};
 
-/// A list that is larger is left out, and the event says so.
+/// A larger list is omitted, and the event is annotated as truncated.
 const MAX_LIST_BYTES: usize = 4 << 20;
-/// The same of anything else. As JSON, a byte of a request's body may take six.
+/// The limit for any other body. One byte of a request body can take six as JSON.
 const MAX_OBJECT_BYTES: usize = 7 * MAX_BODY_BYTES;
-/// A Status that is longer is told by its code and reason alone.
+/// A longer Status loses its message and details.
 const MAX_STATUS_BYTES: usize = 64 << 10;
 const MAX_URI_BYTES: usize = 4096;
-/// Of what anybody may put into a header, no more than this is written down.
+/// Client-supplied header values are truncated to this length.
 const MAX_HEADER_BYTES: usize = 1024;
 const MAX_SOURCE_IPS: usize = 16;
 
-/// What is known of a request when it comes.
+/// What is known about a request on arrival.
 pub(crate) struct RequestFacts<'a> {
     pub id: &'a str,
     pub uri: &'a str,
     pub headers: &'a HeaderMap,
-    /// None for a client in this process.
+    /// `None` for an in-process client.
     pub peer: Option<IpAddr>,
     pub info: &'a RequestInfo,
     pub received: SystemTime,
@@ -75,7 +75,7 @@ struct Event {
 }
 
 impl Event {
-    /// Says something of the object, unless that is known.
+    /// Sets a field of `objectRef`, unless it is already set.
     fn set_object_ref(&mut self, field: &str, text: &str) {
         if !text.is_empty() {
             self.object_ref.entry(field).or_insert_with(|| truncate(text).into());
@@ -83,7 +83,7 @@ impl Event {
     }
 }
 
-/// One audited request. Its end is written down however it ends: when it is dropped, at the latest.
+/// The audit state of one request. A final event is always emitted, at the latest when this is dropped.
 pub(crate) struct Record {
     audit: Arc<Audit>,
     outcome: RuleOutcome,
@@ -101,7 +101,7 @@ fn truncate_to(bytes: usize, text: &str) -> String {
     }
 }
 
-/// Those that the client names, for which there is only its word, and last the one that it came from.
+/// The `sourceIPs`: the unverified addresses from proxy headers, followed by the peer's.
 fn addresses(headers: &HeaderMap, peer: Option<IpAddr>) -> Vec<IpAddr> {
     let named = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().split(',');
     let read = |text: &str| text.trim().parse::<IpAddr>().ok();
@@ -149,17 +149,17 @@ impl Record {
         Self { audit, outcome, event: Mutex::new(event) }
     }
 
-    /// The request is made as somebody else.
+    /// Records the impersonated user.
     pub(crate) fn impersonates(&self, user: &UserInfo) {
         self.event.lock().impersonated_user = Some(user.clone());
     }
 
-    /// Something that was decided on the way. The first word on a key stays.
+    /// Adds an annotation. The first value of a key wins.
     pub(crate) fn annotate(&self, key: &'static str, value: &str) {
         self.event.lock().annotations.entry(key).or_insert_with(|| value.to_owned());
     }
 
-    /// The client has sent this object.
+    /// Records the object in the request body, and fills in `objectRef` from it.
     pub(crate) fn set_request_object(&self, object: &Value) {
         let mut event = self.event.lock();
         for field in ["namespace", "name", "uid", "resourceVersion"] {
@@ -169,7 +169,7 @@ impl Record {
         self.set_request_body(object);
     }
 
-    /// The client has sent this, which may be a patch or options.
+    /// Records the request body, which may also be a patch or options.
     pub(crate) fn set_request_body(&self, body: &Value) {
         if self.outcome.level >= Level::Request {
             let text = self.serialize_body(0, || Cow::Borrowed(body));
@@ -177,7 +177,7 @@ impl Record {
         }
     }
 
-    /// The client is answered this, which is known to take at least so many bytes. The first answer stays.
+    /// Records the response body, whose size is at least `bytes`. The first call wins.
     pub(crate) fn set_response_body<'a>(&self, bytes: impl FnOnce() -> usize, body: impl FnOnce() -> Cow<'a, Value>) {
         if self.outcome.level >= Level::RequestResponse && self.event.lock().response_object.is_none() {
             let text = self.serialize_body(bytes(), body);
@@ -185,18 +185,18 @@ impl Record {
         }
     }
 
-    /// The client is answered a Status.
+    /// Records a Status as the response.
     pub(crate) fn set_status(&self, status: &Value) {
         let mut short = status.clone();
         short.as_object_mut().into_iter().for_each(|fields| fields.retain(|field, _| field != "kind" && field != "apiVersion"));
-        // That of a patch shows the whole object as it would have been, with what was stored: a Secret's values, say.
+        // The error for an invalid patch contains the whole patched object, including stored data such as a Secret's values.
         let shows_object = tricorn_meta::json::list(&status["details"], "causes").iter().any(|cause| cause["field"] == "patch");
         if (shows_object && self.outcome.level < Level::RequestResponse) || short.to_string().len() > MAX_STATUS_BYTES {
             short.as_object_mut().into_iter().for_each(|fields| fields.retain(|field, _| field != "message" && field != "details"));
             self.annotate("audit.k8s.io/truncated", "true");
         }
         let mut event = self.event.lock();
-        // What was to be answered before is not.
+        // The Status replaces any response recorded before.
         (event.response_status, event.response_object) = (Some(short), None);
         drop(event);
         self.set_response_body(|| 0, || Cow::Borrowed(status));
@@ -217,7 +217,7 @@ impl Record {
         text
     }
 
-    /// Moves on to a stage; answers its event unless the policy omits it.
+    /// Advances to `stage` and returns its event, unless the policy omits that stage.
     fn enter_stage(&self, stage: Stage, code: Option<u16>) -> Option<Bytes> {
         let mut event = self.event.lock();
         event.stage = stage;
@@ -241,7 +241,7 @@ impl Record {
         }
     }
 
-    /// Writes down that the request has come. An error: that failed where it must not, and nothing is to be done for the request.
+    /// Emits `RequestReceived`. An error means that a strict backend failed, and the request must be rejected.
     pub(crate) async fn received(&self) -> Result<(), Status> {
         if self.emit(Stage::RequestReceived, None).await {
             return Ok(());
@@ -250,17 +250,17 @@ impl Record {
         Err(Status::internal("failed to store audit event"))
     }
 
-    /// Writes down that a long answer begins.
+    /// Emits `ResponseStarted` for a long-running request.
     pub(crate) async fn started(&self, code: u16) {
         self.emit(Stage::ResponseStarted, Some(code)).await;
     }
 
-    /// Writes down the end.
+    /// Emits `ResponseComplete`.
     pub(crate) async fn completed(&self, code: u16) {
         self.emit(Stage::ResponseComplete, Some(code)).await;
     }
 
-    /// Writes down that the request was refused before anybody had logged in. Upstream tells this as a beginning without an end.
+    /// Records a request that failed before authentication succeeded. As upstream, only `ResponseStarted` is emitted.
     pub(crate) async fn unauthenticated(self, err: &Status) {
         self.set_status(&err.to_json());
         self.event.lock().response_object = None;
@@ -278,8 +278,8 @@ impl Drop for Record {
             Stage::ResponseComplete | Stage::Panic => return,
             Stage::ResponseStarted => (Stage::ResponseComplete, None),
             Stage::RequestReceived if std::thread::panicking() => (Stage::Panic, Some(Status::internal("APIServer panic'd"))),
-            // What it asked for may have been done.
-            Stage::RequestReceived => (Stage::ResponseComplete, Some(Status::timeout("the client went away before its answer", 0))),
+            // The client disconnected. The operation may still have taken effect.
+            Stage::RequestReceived => (Stage::ResponseComplete, Some(Status::timeout("the client disconnected before the response", 0))),
         };
         status.iter().for_each(|status| self.set_status(&status.to_json()));
         if let Some(event) = self.enter_stage(stage, None) {

@@ -1,5 +1,4 @@
-//! A file of lines that does not grow for ever. A full one is put aside under the name that kube-apiserver and etcd would give it:
-//! `audit-2026-01-02T03-04-05.678.log`.
+//! A log file with size-based rotation. Backups are named as kube-apiserver and etcd name them: `audit-2026-01-02T03-04-05.678.log`.
 
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
 use std::io::{self, Write};
@@ -8,25 +7,25 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use tricorn_meta::Timestamp;
 
-/// When a file is put aside, and what is kept of those.
+/// When a file is rotated, and which backups are kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rotation {
-    /// It is put aside before it grows beyond this; 0: never.
+    /// The file is rotated before it would exceed this size. 0 disables rotation.
     pub max_bytes: u64,
-    /// So many that have been put aside are kept; 0: all.
+    /// How many backups are kept. 0 keeps all.
     pub max_backups: usize,
-    /// And for so long; zero: for ever.
+    /// How long backups are kept. Zero keeps them forever.
     pub max_age: Duration,
 }
 
 impl Rotation {
-    /// In the units of flags: mebibytes and days.
+    /// Takes the units of the command-line flags: MiB and days.
     pub fn new(max_size: u32, max_backups: usize, max_days: u32) -> Self {
         Self { max_bytes: u64::from(max_size) << 20, max_backups, max_age: Duration::from_secs(u64::from(max_days) * 24 * 60 * 60) }
     }
 }
 
-/// Such a file. It logs nothing, since it may be the log.
+/// A file that rotates itself. It never logs, since it may be the log.
 pub struct RotatedFile {
     path: PathBuf,
     rotation: Rotation,
@@ -34,16 +33,16 @@ pub struct RotatedFile {
 }
 
 impl RotatedFile {
-    /// Opens it, to see that it can be. `-` is standard output.
+    /// Opens the file at once, so that a bad path fails early. `-` is standard output.
     pub fn open(path: PathBuf, rotation: Rotation) -> io::Result<Self> {
         let mut file = Self { path, rotation, file: None };
         file.append_at(&[], SystemTime::now().into()).map(|()| file)
     }
 
-    /// Writes whole lines at its end.
+    /// Appends whole lines.
     pub fn append(&mut self, lines: &[u8]) -> io::Result<()> {
         self.append_at(lines, SystemTime::now().into())
-            .map_err(|error| io::Error::new(error.kind(), format!("write {}: {error}", self.path.display())))
+            .map_err(|error| io::Error::new(error.kind(), format!("failed to write {}: {error}", self.path.display())))
     }
 
     fn append_at(&mut self, lines: &[u8], now: Timestamp) -> io::Result<()> {
@@ -51,7 +50,7 @@ impl RotatedFile {
         if path == Path::new("-") {
             return io::stdout().lock().write_all(lines);
         }
-        // Somebody else may have moved or removed it.
+        // Another program, such as logrotate, may have moved or removed the file.
         let on_disk = fs::metadata(path).ok();
         let is_current = |file: &File| file.metadata().ok().zip(on_disk.as_ref()).is_some_and(|(own, on_disk)| own.ino() == on_disk.ino());
         let (mut file, mut length) = (self.file.take().filter(is_current), on_disk.as_ref().map_or(0, Metadata::len));
@@ -60,13 +59,13 @@ impl RotatedFile {
             (file, length) = (Some(open_like(path, on_disk)?), 0);
         }
         let mut file = file.map_or_else(|| open(path), Ok)?;
-        // Half a line would spoil the next one too.
+        // Truncate after a failed write: a partial line would corrupt the next one too.
         file.write_all(lines).inspect_err(|_| drop(file.set_len(length)))?;
         self.file = Some(file);
         Ok(())
     }
 
-    /// What stands before and behind the time in the name of a file that has been put aside.
+    /// The parts of a backup's name before and after the timestamp.
     fn backup_affixes(&self) -> (String, String) {
         let path = &self.path;
         let extension = path.extension().map(|extension| format!(".{}", extension.to_string_lossy()));
@@ -74,13 +73,13 @@ impl RotatedFile {
     }
 
     fn rotate(&self, now: Timestamp) -> io::Result<()> {
-        let ((previous, suffix), path, Rotation { max_backups, max_age, .. }) = (self.backup_affixes(), &self.path, &self.rotation);
+        let ((prefix, suffix), path, Rotation { max_backups, max_age, .. }) = (self.backup_affixes(), &self.path, &self.rotation);
         let time = |millis| Timestamp::from_millis(millis).rfc3339_micro().replace(':', "-").chars().take(23).collect::<String>();
-        let named = |millis| path.with_file_name(format!("{previous}{}{suffix}", time(millis)));
+        let named = |millis| path.with_file_name(format!("{prefix}{}{suffix}", time(millis)));
         let free = (now.millis()..).map(named).find(|name| !name.exists()).ok_or(io::ErrorKind::AlreadyExists)?;
         fs::rename(path, &free)?;
         let time_of = |name: &str| {
-            let (day, time) = name.strip_prefix(&previous)?.strip_suffix(&suffix)?.split_once('T')?;
+            let (day, time) = name.strip_prefix(&prefix)?.strip_suffix(&suffix)?.split_once('T')?;
             Timestamp::parse(&format!("{day}T{}Z", time.replace('-', ":")))
         };
         let all = fs::read_dir(parent_dir(path))?.flatten();
@@ -91,7 +90,7 @@ impl RotatedFile {
             if (is_old || (*max_backups > 0 && newer >= *max_backups))
                 && let Err(error) = fs::remove_file(backup)
             {
-                let _ignored = writeln!(io::stderr(), "tricorn: the old log {} could not be removed: {error}", backup.display());
+                let _ignored = writeln!(io::stderr(), "tricorn: failed to remove the old log {}: {error}", backup.display());
             }
         }
         Ok(())
@@ -102,16 +101,16 @@ fn parent_dir(path: &Path) -> &Path {
     path.parent().filter(|parent_dir| !parent_dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// For its owner alone: events may hold Secrets.
+/// Creates the file with mode 0600, because events may contain Secrets.
 fn open(path: &Path) -> io::Result<File> {
     DirBuilder::new().recursive(true).mode(0o700).create(parent_dir(path))?;
     OpenOptions::new().create(true).append(true).mode(0o600).open(path)
 }
 
-/// For whoever was let read the one `before` it.
+/// Creates the file with the owner, group and mode of the `previous` one.
 fn open_like(path: &Path, previous: Option<Metadata>) -> io::Result<File> {
     let file = open(path)?;
-    // With another group the same mode would let others in.
+    // Copy the mode only if the ownership could be copied. With another group it would grant access to other users.
     if let Some(previous) = previous.filter(|previous| fchown(&file, Some(previous.uid()), Some(previous.gid())).is_ok()) {
         file.set_permissions(previous.permissions())?;
     }
@@ -125,7 +124,7 @@ mod tests {
 
     const DAY: i64 = 86_400;
 
-    /// What is left after one line of four bytes on each of these days, two of which fill a file.
+    /// Writes a four-byte line on each of `days`, with two lines to a file, and returns the files that remain.
     fn left(max_backups: usize, max_days: u64, days: &[i64]) -> Vec<(String, String)> {
         let dir = tempfile::tempdir().unwrap();
         let (path, max_age) = (dir.path().join("logs/audit.log"), Duration::from_secs(max_days * 86_400));
@@ -144,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn full_files_are_put_aside_and_old_ones_go() {
+    fn full_files_are_rotated_and_old_backups_removed() {
         let all = [
             ("audit-1970-01-02T00-00-00.000.log", "000 001 "),
             ("audit-1970-01-06T00-00-00.000.log", "002 003 "),
@@ -158,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn who_could_read_a_file_can_read_the_next() {
+    fn rotation_preserves_permissions() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("etcd.log");
         let mut log = RotatedFile::open(path.clone(), Rotation { max_bytes: 2, ..Rotation::default() }).unwrap();
@@ -168,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_moved_away_is_made_anew() {
+    fn a_moved_file_is_recreated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit.log");
         let mut log = RotatedFile::open(path.clone(), Rotation::default()).unwrap();

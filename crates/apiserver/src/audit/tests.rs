@@ -11,7 +11,7 @@ use std::time::Duration;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// Keeps events, unless it is broken.
+/// Stores events in memory. With `None`, every write fails.
 #[derive(Clone, Default)]
 struct Memory(Option<Arc<Mutex<Vec<Value>>>>);
 
@@ -56,7 +56,7 @@ impl Audited {
 }
 
 #[tokio::test]
-async fn however_a_request_ends_its_end_is_told_once() {
+async fn every_request_gets_exactly_one_final_event() {
     let audited = Audited::start("level: Metadata", AuditMode::Batch, true).await;
     let api = &audited.api;
     api.get(MAPS, "").await;
@@ -84,7 +84,7 @@ async fn however_a_request_ends_its_end_is_told_once() {
 }
 
 #[tokio::test]
-async fn nobody_hides_what_they_send_or_says_what_it_is_about() {
+async fn clients_cannot_hide_a_body_or_forge_the_object_ref() {
     let audited = Audited::start("level: Request, omitStages: [RequestReceived]", AuditMode::Batch, true).await;
     let padded = format!("{{metadata: {{name: a}}, data: {{a: swordfish}}, padding: \"{}\"}}", r"\0".repeat(1_000_000));
     assert_eq!(audited.api.request(Request::post(MAPS).header("content-type", "application/yaml"), padded).await.status(), 201);
@@ -95,11 +95,11 @@ async fn nobody_hides_what_they_send_or_says_what_it_is_about() {
 }
 
 #[tokio::test]
-async fn bodies_are_told_from_their_level_on() {
+async fn bodies_are_recorded_according_to_the_level() {
     for (level, received) in [("Metadata", 0), ("Request", 1), ("RequestResponse", 2)] {
         let audited = Audited::start(&format!("level: {level}, omitStages: [RequestReceived]"), AuditMode::Blocking, true).await;
         audited.api.create(MAPS, &json!({"metadata": {"name": "a"}, "data": {"password": "swordfish"}})).await;
-        // Not flushed: who has an answer finds its event.
+        // No flush: in blocking mode the event is written before the response.
         let event = audited.memory.0.as_ref().unwrap().lock().pop().unwrap();
         assert_eq!(event["objectRef"]["name"], "a");
         assert_eq!(event.to_string().matches("swordfish").count(), received, "{event}");
@@ -108,7 +108,7 @@ async fn bodies_are_told_from_their_level_on() {
 }
 
 #[tokio::test]
-async fn what_is_too_long_is_cut_and_says_so() {
+async fn oversized_events_are_truncated_and_annotated() {
     let audited = Audited::start("level: RequestResponse, verbs: [list], omitStages: [RequestReceived]", AuditMode::Batch, true).await;
     for name in ["a", "b", "c", "d", "e"] {
         audited.api.create(MAPS, &json!({"metadata": {"name": name}, "data": {"a": "x".repeat(1_000_000)}})).await;
@@ -129,7 +129,7 @@ async fn what_is_too_long_is_cut_and_says_so() {
 }
 
 #[tokio::test]
-async fn only_a_strict_back_end_that_fails_stops_requests() {
+async fn only_a_failing_strict_backend_rejects_requests() {
     for (mode, code) in [(AuditMode::Batch, 201), (AuditMode::Blocking, 201), (AuditMode::BlockingStrict, 500)] {
         let Audited { api, audit, .. } = Audited::start("level: Metadata, verbs: [create]", mode, false).await;
         assert_eq!(api.post(MAPS, &json!({"metadata": {"name": "a"}})).await.0, code, "{mode:?}");
@@ -143,7 +143,7 @@ async fn only_a_strict_back_end_that_fails_stops_requests() {
 }
 
 #[tokio::test]
-async fn large_events_fill_their_own_room_and_blocking_ones_wait_for_it() {
+async fn large_events_have_their_own_budget_and_blocking_sends_wait_for_it() {
     let backend = Backend::start(Memory(Some(Arc::default())), AuditMode::Blocking);
     let large = Bytes::from(format!("{}1", " ".repeat((1 << 20) - 1)));
     let queued = (0..40).filter(|_| backend.offer(&large)).count();
@@ -153,7 +153,7 @@ async fn large_events_fill_their_own_room_and_blocking_ones_wait_for_it() {
 }
 
 #[tokio::test]
-async fn a_webhook_is_asked_again_unless_it_has_refused() {
+async fn a_webhook_is_retried_except_after_a_client_error() {
     let _installed = tricorn_pki::provider().install_default();
     let (responses, (emit, mut received)) = (Arc::new(Mutex::new(vec![403, 200, 429, 503])), tokio::sync::mpsc::unbounded_channel());
     let receive = async move |axum::Json(list): axum::Json<Value>| {
@@ -178,7 +178,7 @@ async fn a_webhook_is_asked_again_unless_it_has_refused() {
 }
 
 #[tokio::test]
-async fn a_refusal_shows_no_secret_and_is_not_long() {
+async fn a_recorded_error_leaks_no_secret_and_is_bounded() {
     let audited = Audited::start("level: Metadata, omitStages: [RequestReceived]", AuditMode::Batch, true).await;
     let (secrets, value) = ("/api/v1/namespaces/default/secrets", "aHVudGVyMg==");
     audited.api.create(secrets, &json!({"metadata": {"name": "a"}, "data": {"a": value}})).await;

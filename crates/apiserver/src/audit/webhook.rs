@@ -1,4 +1,4 @@
-//! Events posted to a URL, as an `EventList`.
+//! The audit webhook backend: events are posted to a URL as an `EventList`.
 
 use super::backend::{AuditMode, Sink};
 use bytes::Bytes;
@@ -6,19 +6,19 @@ use http::header::CONTENT_TYPE;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// One attempt takes no longer.
+/// The timeout of one attempt.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// So often events are posted before they are given up. Each pause is half as long again as the last.
+/// A batch is dropped after this many attempts. The delay between them grows by half each time, as upstream's does.
 const MAX_ATTEMPTS: u32 = 5;
 
-/// A receiver of audit events.
+/// The settings of the audit webhook.
 #[derive(Clone, Debug)]
 pub struct AuditWebhook {
-    /// A kubeconfig, whose server is the URL and whose user has the credentials.
+    /// A kubeconfig with the webhook's URL and credentials.
     pub config_file: PathBuf,
     /// Whether requests wait for it.
     pub mode: AuditMode,
-    /// The pause after a first attempt has failed.
+    /// The delay before the first retry.
     pub initial_backoff: Duration,
 }
 
@@ -36,9 +36,9 @@ impl Webhook {
         Ok(Self { client: settings.try_into().map_err(|error: kube::Error| error.to_string())?, initial_backoff: config.initial_backoff })
     }
 
-    /// An error says whether it is worth another attempt.
+    /// The flag in an error says whether to retry.
     async fn post(&self, list: Bytes) -> Result<(), (String, bool)> {
-        // Without a path of its own, a request goes to the kubeconfig's very URL.
+        // A path without a leading slash makes the client use the kubeconfig's URL unchanged.
         let request = http::Request::post("webhook").header(CONTENT_TYPE, "application/json").body(list.into());
         let request = request.map_err(|error| (error.to_string(), false))?;
         match tokio::time::timeout(REQUEST_TIMEOUT, self.client.send(request)).await {
@@ -83,7 +83,7 @@ mod tests {
     use tokio::time::Instant;
 
     #[tokio::test(start_paused = true)]
-    async fn events_are_posted_again_while_that_may_help_and_five_times_at_most() {
+    async fn retryable_failures_are_retried_up_to_five_attempts() {
         let all = [0, 8, 20, 38, 65];
         for (codes, attempts, is_written) in [([503, 429, 200, 0, 0], 3, true), ([500, 403, 0, 0, 0], 2, false), ([500; 5], 5, false)] {
             let (began, seconds) = (Instant::now(), Arc::new(Mutex::new(Vec::new())));

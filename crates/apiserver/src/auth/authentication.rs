@@ -1,4 +1,4 @@
-//! Who is asking: client certificates, service account tokens, further tokens, or nobody.
+//! Authentication by client certificate, service account token or another bearer token, and anonymous access.
 
 use crate::http::websocket;
 use crate::object_meta;
@@ -14,22 +14,22 @@ use tricorn_registry::{Object, Version};
 
 const AUTHENTICATED: &str = "system:authenticated";
 const BAD_TOKEN: &str = "invalid bearer token";
-/// Something that should have been gone for so long has no say any more, even if a finalizer holds it.
+/// A token stays valid this long after the deletion timestamp of an object that it is bound to, if a finalizer keeps that object.
 const DELETION_GRACE_SECONDS: i64 = 60;
 
-/// A further way to accept bearer tokens.
+/// Authenticates bearer tokens that are not service account tokens.
 #[async_trait::async_trait]
 pub trait TokenAuthenticator: Send + Sync {
-    /// Who holds this token; `None`: not one of these tokens, or not a good one. An error says why that cannot be told just now.
+    /// Returns the token's user, or `None` if the token is unknown or invalid. An error means that it cannot be checked right now.
     async fn authenticate(&self, token: &str) -> Result<Option<UserInfo>, Status>;
 }
 
-/// The namespace and name of the service account that a user's name stands for, if it does.
+/// Splits a service account's user name into namespace and name. Returns `None` for other users.
 pub(crate) fn split_service_account_name(name: &str) -> Option<(&str, &str)> {
     name.strip_prefix("system:serviceaccount:")?.split_once(':')
 }
 
-/// What the certificate of a connection says. The connection may last longer than that is good.
+/// The identity in a connection's client certificate. The connection may outlive the certificate.
 #[derive(Clone)]
 pub(crate) struct ClientCertificate {
     pub user: Arc<UserInfo>,
@@ -52,7 +52,7 @@ pub(crate) fn certificate_user(der: &[u8]) -> Result<ClientCertificate, Status> 
     let mut groups = subject.organizations;
     groups.push(AUTHENTICATED.to_owned());
     let mut user = UserInfo::new(subject.common_name, groups);
-    // By this an audit log tells which of a user's certificates was shown.
+    // Lets the audit log tell a user's certificates apart.
     let id = format!("X509SHA256={}", tricorn_pki::sha256_hex(der));
     user.extra.insert("authentication.kubernetes.io/credential-id".to_owned(), vec![id]);
     Ok(ClientCertificate { user: Arc::new(user), until })
@@ -85,7 +85,7 @@ impl Authenticator {
         if let Some(token) = bearer(headers).or(protocol_token.as_deref()) {
             return match self.authenticate_token(token, std::slice::from_ref(&self.issuer)).await {
                 Ok((user, _)) => Ok(Arc::new(user)),
-                // Who has not logged in is not told what there is.
+                // The reason would tell an unauthenticated client which objects exist.
                 Err(err) if err.code() == 401 => {
                     tracing::debug!(cause = err.message(), "rejected a bearer token");
                     Err(Status::unauthorized(""))
@@ -110,7 +110,7 @@ impl Authenticator {
             Err(TokenError::NotOurs) => {}
             Err(error) => return Err(invalid_token(error)),
         }
-        // Those are for this API alone: whoever else is shown one must not take it for a login.
+        // Other tokens are valid only for this API's audience. A third party that reviews one must not accept it.
         if audiences.contains(&self.issuer)
             && let Some(fallback) = &self.fallback
             && let Some(mut user) = fallback.authenticate(token).await?
@@ -130,12 +130,12 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim()).filter(|token| !token.is_empty())
 }
 
-/// The refusal of a service account's token.
+/// The error for an invalid service account token.
 fn invalid_token(why: impl Display) -> Status {
     Status::unauthorized(format!("[{BAD_TOKEN}, {why}]"))
 }
 
-/// The user that the claims speak of, if what they are bound to is still there.
+/// Returns the user for verified claims, provided that the objects which the token is bound to still exist.
 async fn service_account(storage: &Storage, claims: &Claims) -> Result<UserInfo, Status> {
     let bound = &claims.kubernetes;
     check_bound_object(storage, "serviceaccounts", &bound.namespace, &bound.serviceaccount.name, &bound.serviceaccount.uid).await?;
@@ -158,7 +158,7 @@ async fn service_account(storage: &Storage, claims: &Claims) -> Result<UserInfo,
         check_bound_object(storage, "secrets", &bound.namespace, &secret.name, &secret.uid).await?;
     }
     if let Some(node) = &bound.node {
-        // A pod's token only tells where the pod runs.
+        // In a pod's token the node is only informational.
         if bound.pod.is_none() {
             check_bound_object(storage, "nodes", "", &node.name, &node.uid).await?;
         }
@@ -168,7 +168,7 @@ async fn service_account(storage: &Storage, claims: &Claims) -> Result<UserInfo,
     Ok(user)
 }
 
-/// Looks in the cache first and, before it says no, in the store.
+/// Checks that an object exists with this UID. A miss in the cache is confirmed with a consistent read.
 async fn check_bound_object(storage: &Storage, resource: &str, namespace: &str, name: &str, uid: &str) -> Result<(), Status> {
     let handler = storage.core(resource)?;
     let is_account = resource == "serviceaccounts";
@@ -186,9 +186,9 @@ async fn check_bound_object(storage: &Storage, resource: &str, namespace: &str, 
     Err(invalid_token("service account token has been invalidated"))
 }
 
-/// Whether an object should have been gone for a while.
+/// Whether the object's deletion timestamp is more than [`DELETION_GRACE_SECONDS`] in the past.
 fn is_overdue(object: &Object) -> bool {
-    // Nearly none is on its way out, and every request asks: no tree is made for the others.
+    // This runs for every request and few objects are terminating, so avoid parsing the others.
     if !String::from_utf8_lossy(object.body()).contains("deletionTimestamp") {
         return false;
     }
@@ -203,18 +203,18 @@ mod tests {
     use crate::testing::{TestApi, within};
     use serde_json::json;
 
-    struct Joiners;
+    struct JoinTokens;
 
     #[async_trait::async_trait]
-    impl TokenAuthenticator for Joiners {
+    impl TokenAuthenticator for JoinTokens {
         async fn authenticate(&self, token: &str) -> Result<Option<UserInfo>, Status> {
             Ok((token == "join").then(|| UserInfo::new("joiner", ["joiners"])))
         }
     }
 
     #[tokio::test]
-    async fn further_tokens_are_for_this_api_alone() {
-        let api = TestApi::with(|config| config.token_authenticator = Some(Arc::new(Joiners))).await;
+    async fn fallback_tokens_are_valid_only_for_this_audience() {
+        let api = TestApi::with(|config| config.token_authenticator = Some(Arc::new(JoinTokens))).await;
         let issuer = api.server.config.issuer.as_str();
         for (requested, valid) in [(vec![issuer], Some(issuer)), (vec!["shop", issuer], Some(issuer)), (vec!["shop"], None)] {
             let requested: Vec<String> = requested.into_iter().map(str::to_owned).collect();
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_token_ends_with_the_node_that_it_is_bound_to() {
+    async fn a_token_is_invalidated_when_its_node_is_deleted() {
         let api = TestApi::start().await;
         api.create("/api/v1/nodes", &json!({"metadata": {"name": "n"}})).await;
         let accounts = "/api/v1/namespaces/default/serviceaccounts";
@@ -235,7 +235,7 @@ mod tests {
         let (token, audiences) = (response["status"]["token"].as_str().unwrap(), [api.server.config.issuer.clone()]);
         assert!(api.server.authenticator.authenticate_token(token, &audiences).await.is_ok());
         assert_eq!(api.delete("/api/v1/nodes/n").await.0, 200);
-        // What was read before may still be known for a moment.
+        // The cache may lag for a moment.
         within(async {
             while api.server.authenticator.authenticate_token(token, &audiences).await.is_ok() {
                 tokio::task::yield_now().await;
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_should_have_been_gone_has_no_say() {
+    fn objects_are_overdue_a_minute_after_their_deletion_timestamp() {
         let ended = |seconds: i64| json!({"deletionTimestamp": object_meta::now().plus_seconds(-seconds).rfc3339()});
         for (metadata, expected) in [(json!({"name": "a"}), false), (ended(-30), false), (ended(30), false), (ended(90), true)] {
             let object = Object::unstored(json!({"metadata": metadata})).unwrap();

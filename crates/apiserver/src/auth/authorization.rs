@@ -1,4 +1,4 @@
-//! What the authorizer knows: it is fed from the registry's watches of roles, bindings and what pods use.
+//! RBAC and Node authorization, kept in sync by watches of roles, bindings, pods and the objects that pods reference.
 
 use crate::blocking;
 use crate::context::RequestContext;
@@ -12,7 +12,7 @@ use tricorn_authz::{Attributes, Authorizer, Decision};
 use tricorn_meta::{Reason, Status, StatusDetails};
 use tricorn_registry::{ChangeKind, Object, Predicate, Registry, StoredResource, Version, WatchEvent};
 
-/// What decisions depend on: group, resource, whether it is namespaced.
+/// The resources that decisions depend on: group, plural, and whether the resource is namespaced.
 const SOURCES: [(&str, &str, bool); 11] = [
     ("rbac.authorization.k8s.io", "clusterroles", false),
     ("rbac.authorization.k8s.io", "clusterrolebindings", false),
@@ -27,7 +27,7 @@ const SOURCES: [(&str, &str, bool); 11] = [
     ("resource.k8s.io", "resourceclaims", true),
 ];
 
-/// Pause before a source that broke is read again.
+/// The delay before a failed watch is restarted.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The RBAC and Node authorizers, and whether their inputs have been loaded.
@@ -151,11 +151,11 @@ async fn list_and_watch(
 ) -> Result<(), Status> {
     let SourceState { keys: known, is_synced, is_failing } = state;
     let listed = registry.watch_list(stored, None, Version::Any, Predicate::all()).await;
-    // What cannot be read gives no rights: they may have been taken away.
+    // If the list failed, drop everything from this source: its permissions may have been revoked.
     let objects = listed.as_ref().map_or(&[][..], |(objects, ..)| objects);
     let kind = kind_of(&stored.plural);
     let apply = |object: &Object| {
-        // Every request waits while the authorizer is written to, so the object is read before.
+        // Parse before taking the write lock, which blocks every request.
         let tree = object.excerpt(Authorizer::reads(kind));
         authorization.authorizer.write().apply(kind, &tree);
     };
@@ -215,7 +215,7 @@ mod tests {
     use tricorn_proto::etcdserverpb::PutRequest;
 
     #[tokio::test]
-    async fn nothing_is_forbidden_until_the_rules_are_loaded() {
+    async fn denials_are_503_until_the_authorizer_has_synced() {
         let api = TestApi::start().await;
         let list = || http::Request::get("/api/v1/configmaps");
         let reviews = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bindings_that_cannot_be_followed_give_no_rights() {
+    async fn unreadable_bindings_grant_nothing() {
         let (api, mut tasks) = (TestApi::start().await, Tasks::new(CancellationToken::new()));
         let (rbac, metadata) = ("/apis/rbac.authorization.k8s.io/v1", json!({"name": "eve"}));
         api.create(

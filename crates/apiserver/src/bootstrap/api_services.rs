@@ -1,5 +1,5 @@
-//! An APIService for each version of a group, which says that the server itself answers for it. Those of built-in groups are made at the start;
-//! those of custom groups come and go with their definitions.
+//! A local APIService for each served group version. Those of built-in groups are created at startup. Those of custom groups follow their
+//! CRDs.
 
 use super::{Bootstrap, RETRY_DELAY, ensure, fields, remove};
 use crate::handlers::HandlerTable;
@@ -12,7 +12,7 @@ use tricorn_meta::Status;
 use tricorn_registry::{Object, StoredResource, Version};
 use tricorn_schema::catalog;
 
-/// Says that the server has made an APIService: [`AT_START`], or to be [`KEPT`] as it is for as long as it is wanted.
+/// Marks an APIService as created by the server: once [`AT_START`], or reconciled [`CONTINUOUSLY`].
 const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
 const AT_START: &str = "onstart";
 const CONTINUOUSLY: &str = "true";
@@ -43,7 +43,7 @@ const PRIORITIES: [(&str, u32); 20] = [
     ("flowcontrol", 16100),
 ];
 
-/// Those of built-in groups. The group of APIServices has none.
+/// The APIServices of built-in groups. `apiregistration.k8s.io` itself has none.
 pub(super) fn all(served: &HandlerTable) -> Vec<Value> {
     let builtin = served.with_custom(Vec::new());
     let versions = builtin.groups().into_iter().flat_map(|(group, versions)| versions.into_iter().map(move |version| (group, version)));
@@ -70,14 +70,14 @@ fn api_service(group: &str, version: &str, managed: &str, (of_group, of_version)
     })
 }
 
-/// Those of the versions that a definition serves.
+/// The APIServices for the versions that a CRD serves.
 fn of_definition(crd: &Value) -> impl Iterator<Item = Value> {
     let served = crd["spec"]["versions"].as_array().into_iter().flatten().filter(|version| version["served"] == true);
     served
         .filter_map(|version| Some(api_service(crd["spec"]["group"].as_str()?, version["name"].as_str()?, CONTINUOUSLY, CUSTOM_PRIORITIES)))
 }
 
-/// One that is somebody else's stays as it is.
+/// Resets the spec, but only of an APIService that the server manages.
 fn updated(existing: &Value, wanted: &Value) -> Option<Value> {
     fields(&["spec"])(existing, wanted).filter(|_| existing["metadata"]["labels"][MANAGED] == CONTINUOUSLY)
 }
@@ -86,17 +86,18 @@ fn api_services() -> StoredResource {
     StoredResource::builtin("apiregistration.k8s.io", "apiservices", false)
 }
 
-/// Looks after those of custom groups whenever this server leads: servers that have heard of different definitions would undo each other's work.
+/// Reconciles the APIServices of custom groups while this server is the leader. Servers with different views of the CRDs would undo each
+/// other's work.
 pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
     let mut leadership = bootstrap.storage.registry.store().leadership();
     while leadership.wait_for(|now| now.is_leader).await.is_ok() {
         let [mut defined, mut registered] =
             [crd_resource(), api_services()].map(|stored| bootstrap.storage.registry.cache(&stored).changes());
         let done = register(&bootstrap, Version::Any).await;
-        // Definitions come by the hundred.
+        // Debounce: CRDs are often installed by the hundred.
         tokio::time::sleep(RETRY_DELAY).await;
         match done {
-            Err(error) => tracing::debug!(%error, "the APIServices of custom groups could not be looked after"),
+            Err(error) => tracing::debug!(%error, "failed to reconcile the APIServices of custom groups"),
             Ok(()) => tokio::select! {
                 _ = defined.changed() => {}
                 _ = registered.changed() => {}
@@ -106,7 +107,7 @@ pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
     }
 }
 
-/// Makes, mends and removes them, by what is there as freshly as `version` asks. One that is refused keeps none of the others.
+/// Creates, updates and deletes APIServices, reading at `version`. One failure does not stop the others.
 async fn register(bootstrap: &Bootstrap, version: Version) -> Result<(), Status> {
     let (defined, registered) =
         (bootstrap.storage.list_all(&crd_resource(), version).await?, bootstrap.storage.list_all(&api_services(), version).await?);
@@ -126,7 +127,7 @@ async fn register(bootstrap: &Bootstrap, version: Version) -> Result<(), Status>
     done
 }
 
-/// Whether one that no definition asks for was made for a definition, or for a beta that has been switched off since.
+/// Whether an APIService that no CRD needs was created for a CRD, or for a beta version that is disabled.
 fn is_stale(bootstrap: &Bootstrap, existing: &Object) -> bool {
     let (version, group) = existing.name().split_once('.').unwrap_or_default();
     let mut builtin = catalog().resources().filter(|resource| resource.group == group && resource.version == version).peekable();
@@ -148,7 +149,7 @@ mod tests {
         json!(["v1", "v2", "v3", "v4"].map(version))
     }
 
-    /// Their versions and the priorities of those, once they have been looked after.
+    /// Reconciles, then returns the version and `versionPriority` of each APIService.
     async fn registered(api: &TestApi) -> Value {
         register(&api.server.bootstrap, Version::Latest).await.unwrap();
         let all = api.get(SERVICES, "").await.1;
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn that_of_a_beta_goes_when_it_is_off_and_that_of_a_newer_server_stays() {
+    async fn disabled_betas_are_removed_and_unknown_versions_kept() {
         let api = TestApi::start().await;
         for version in ["v1", "v1beta1", "v2"] {
             let metadata = json!({"name": format!("{version}.certificates.k8s.io"), "labels": {MANAGED: AT_START}});
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn those_of_custom_groups_follow_their_definitions_and_leave_other_peoples_alone() {
+    async fn custom_api_services_follow_crds_and_unmanaged_ones_are_kept() {
         let api = TestApi::start().await;
         let spec = json!({"group": "sea.example", "version": "v3", "groupPriorityMinimum": 1, "versionPriority": 3});
         api.create(SERVICES, &json!({"metadata": {"name": "v3.sea.example"}, "spec": spec})).await;

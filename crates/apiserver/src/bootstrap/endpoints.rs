@@ -1,4 +1,7 @@
-//! The servers behind the Service `kubernetes`: each announces itself under a lease of the store, and all write down who has.
+//! The endpoints of the `kubernetes` Service.
+//!
+//! Each server announces itself in a key with a store lease, and every server writes the announced addresses to the Endpoints and the
+//! EndpointSlice.
 
 use super::{Bootstrap, ensure, fields};
 use serde_json::{Value, json};
@@ -9,10 +12,10 @@ use tokio::time::MissedTickBehavior;
 use tricorn_meta::Status;
 use tricorn_registry::{Object, Step, StoredResource, WriteOptions};
 
-/// How often a server announces itself, and for how long that holds.
+/// How often a server renews its announcement, and the announcement's TTL.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(10);
 const ANNOUNCEMENT_TTL: Duration = Duration::from_secs(25);
-/// A server that ends waits so long for its announcement to be taken back.
+/// How long shutdown waits for the announcement to be deleted.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn announcements() -> StoredResource {
@@ -21,7 +24,7 @@ fn announcements() -> StoredResource {
     stored
 }
 
-/// Announces and writes down for as long as the server runs.
+/// Announces this server and reconciles the endpoints until shutdown.
 pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
     let stored = announcements();
     let cache = bootstrap.storage.registry.cache(&stored);
@@ -38,19 +41,19 @@ pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
             () = bootstrap.stop.cancelled() => return,
         };
         if announce && let Err(error) = announce_self(&bootstrap, &stored).await {
-            tracing::debug!(%error, "this server could not announce itself");
+            tracing::debug!(%error, "failed to renew this server's endpoint announcement");
         }
-        // Before the cache is read: what changes while this task writes has to be looked at again.
+        // Mark before reading the cache, so that a change during this pass triggers another.
         changes.mark_unchanged();
         if cache.is_ready()
             && let Err(error) = write_endpoints(&bootstrap, &cache.all()).await
         {
-            tracing::debug!(%error, "the endpoints of the Service kubernetes could not be written");
+            tracing::debug!(%error, "failed to update the endpoints of the kubernetes Service");
         }
     }
 }
 
-/// Takes the announcement back, so that the others take this server from behind the Service now, and not when it runs out.
+/// Deletes the announcement, so that the other servers remove this one from the endpoints before the TTL expires.
 pub(crate) async fn withdraw(bootstrap: &Bootstrap) {
     let (stored, name) = (announcements(), bootstrap.config.advertise_address.to_string());
     let withdrawn =
@@ -67,7 +70,7 @@ async fn announce_self(bootstrap: &Bootstrap, stored: &StoredResource) -> Result
     let options = WriteOptions::default();
     match bootstrap.storage.registry.create(stored, "", &name, object.clone(), options).await {
         Err(err) if err.is_already_exists() => {
-            // Written again, it comes under a new lease.
+            // Rewriting the key attaches a new lease.
             let change = |_: Arc<Object>| {
                 let object = object.clone();
                 async move { Ok(Step::Put(object)) }
@@ -82,7 +85,7 @@ async fn write_endpoints(bootstrap: &Bootstrap, announced: &[Arc<Object>]) -> Re
     let mut servers: Vec<(IpAddr, i64)> = announced
         .iter()
         .filter_map(|one| Some((one.name().parse().ok()?, one.value()["spec"]["port"].as_i64().unwrap_or(6443))))
-        // Nobody reaches these from elsewhere, and no endpoint may have them.
+        // Loopback addresses are unreachable from pods, and invalid in endpoints.
         .filter(|(address, _): &(IpAddr, i64)| !address.is_loopback())
         .collect();
     servers.sort_unstable();

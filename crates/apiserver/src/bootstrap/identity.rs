@@ -1,4 +1,4 @@
-//! A Lease for each server in `kube-system`, by which clients count the servers and see when one has started anew (KEP-1965).
+//! Each server's identity Lease in `kube-system`, from which clients count the servers and detect restarts (KEP-1965).
 
 use super::{Bootstrap, RETRY_DELAY, ensure, fields, remove};
 use crate::object_meta;
@@ -13,32 +13,32 @@ const NAMESPACE: &str = "kube-system";
 const LABEL: &str = "apiserver.kubernetes.io/identity";
 const COMPONENT: &str = "kube-apiserver";
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
-/// Seconds for which a Lease holds. So often those of servers that are gone are looked for, too.
+/// The duration of a Lease, and the interval at which expired ones are deleted.
 const LEASE_DURATION_SECONDS: u32 = 3600;
 
-/// Renews this server's Lease for as long as it runs. At its end that stays, as upstream's does.
+/// Renews this server's Lease until shutdown. As upstream, it is not deleted then.
 pub(super) async fn renew_lease(bootstrap: Arc<Bootstrap>) {
     let run_id = object_meta::uid();
     loop {
         let result = ensure(&bootstrap, &lease(&bootstrap.config.name, &run_id, object_meta::now()), fields(&["spec"])).await;
         if let Err(error) = &result {
-            tracing::debug!(%error, "this server's Lease could not be renewed");
+            tracing::debug!(%error, "failed to renew the identity Lease");
         }
         tokio::time::sleep(if result.is_ok() { RENEW_INTERVAL } else { RETRY_DELAY }).await;
     }
 }
 
-/// Takes away the Leases of servers that are gone, for as long as this one runs.
+/// Periodically deletes the expired Leases of other servers.
 pub(super) async fn collect(bootstrap: Arc<Bootstrap>) {
     loop {
         tokio::time::sleep(Duration::from_secs(LEASE_DURATION_SECONDS.into())).await;
         if let Err(error) = remove_expired(&bootstrap, object_meta::now()).await {
-            tracing::debug!(%error, "the Leases of servers that are gone stay for now");
+            tracing::debug!(%error, "failed to delete expired identity Leases");
         }
     }
 }
 
-/// The same for every run of a server, as upstream makes it: of the first half of a hash of both names, each behind its length.
+/// Upstream's Lease name, stable across restarts: the first half of the SHA-256 of both names, each prefixed with its length.
 fn lease_name(bootstrap: &str) -> String {
     let mut hash = Sha256::new();
     for name in [bootstrap, COMPONENT] {
@@ -59,7 +59,7 @@ fn lease(bootstrap: &str, run_id: &str, now: Timestamp) -> Value {
     })
 }
 
-/// One that does not say how long it holds does not.
+/// A Lease without a renew time or a duration counts as expired.
 fn has_expired(lease: &Value, now: Timestamp) -> bool {
     let renew_time = lease["spec"]["renewTime"].as_str().and_then(Timestamp::parse);
     renew_time
@@ -83,12 +83,12 @@ mod tests {
     use crate::testing::TestApi;
 
     #[test]
-    fn a_lease_has_the_name_that_upstream_gives_it_on_a_host_of_that_name() {
+    fn the_lease_name_matches_upstream() {
         assert_eq!(lease_name("vm"), "apiserver-wlv32tlttr4jl3gtroqexyxapa");
     }
 
     #[tokio::test]
-    async fn a_new_run_takes_over_its_lease_and_only_those_of_servers_long_silent_go() {
+    async fn a_restart_reuses_its_lease_and_only_expired_leases_are_deleted() {
         const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
         let api = TestApi::start().await;
         api.create("/api/v1/namespaces", &json!({"metadata": {"name": NAMESPACE}})).await;

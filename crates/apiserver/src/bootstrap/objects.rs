@@ -1,4 +1,4 @@
-//! The objects that every cluster has from its start, but for endpoints.
+//! The list of bootstrap objects, except endpoints and Leases.
 
 use super::{Bootstrap, api_services};
 use crate::flowcontrol::defaults;
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 const NAMESPACES: [&str; 4] = ["kube-system", "default", "kube-public", "kube-node-lease"];
 
-/// All of them. They depend on nothing but the namespaces among them.
+/// All objects. They depend only on the namespaces among them.
 pub(super) fn all(bootstrap: &Bootstrap) -> Vec<Value> {
     let mut all = namespaces();
     all.extend(tricorn_authz::bootstrap_objects());
@@ -32,8 +32,8 @@ pub(super) fn all(bootstrap: &Bootstrap) -> Vec<Value> {
     all
 }
 
-/// What no cluster can do without: `kubectl delete all --all` takes the Service along by which pods find the API, and nodes are silent without the
-/// namespace of their Leases.
+/// The objects that are restored continuously. `kubectl delete all --all` deletes the Service through which pods find the API, and nodes
+/// cannot renew their Leases without their namespace.
 pub(super) fn essential(bootstrap: &Bootstrap) -> Vec<Value> {
     namespaces().into_iter().chain([service(bootstrap)]).collect()
 }

@@ -1,7 +1,7 @@
-//! CBOR (`application/cbor`) and the JSON that it stands for, both ways, by the rules of upstream's `runtime/serializer/cbor`.
+//! Conversion between CBOR (`application/cbor`) and JSON, by the rules of upstream's `runtime/serializer/cbor`.
 //!
-//! What is written is deterministic, as RFC 8949 section 4.2.1 has it, and begins with the tag 55799 by which CBOR is known. Texts are
-//! written as byte strings, and both are read: clients do not check that texts are valid, and say so in this way.
+//! Output is deterministic (RFC 8949, section 4.2.1) and starts with the self-describing tag 55799. Strings are written as byte strings, as
+//! Go clients write them because they do not validate UTF-8. Both string types are accepted.
 
 mod decode;
 mod encode;
@@ -14,8 +14,8 @@ pub(crate) use encode::{around_items, encode_item, seal, write_event};
 
 /// The media type of one item.
 pub(crate) const MEDIA_TYPE: &str = "application/cbor";
-/// The media type of a stream of items, one after the other: a watch.
+/// The media type of a watch: a sequence of items.
 pub(crate) const SEQUENCE: &str = "application/cbor-seq";
 
-/// The head of the tag around every whole body and every event of a stream.
+/// The tag that starts every body and every watch event.
 const SELF_DESCRIBED: [u8; 3] = [0xd9, 0xd9, 0xf7];

@@ -1,4 +1,4 @@
-//! Request bodies: bounded, and JSON, YAML, Kubernetes' protobuf or CBOR.
+//! Decoding request bodies: JSON, YAML, Kubernetes protobuf and CBOR.
 
 mod document;
 mod yaml;
@@ -15,12 +15,12 @@ use tricorn_meta::Status;
 use tricorn_meta::json::{MAX_DEPTH, nests_deeper};
 use tricorn_schema::{definition_name, definitions, mismatch};
 
-/// What is posted and stored nowhere, such as a review. All of its values have the types of its kind.
+/// Decodes an object that is never stored, such as a review, and checks its values against the types of its kind.
 pub(crate) fn unstored(context: &RequestContext, bytes: &[u8], (group, version, kind): (&str, &str, &str)) -> Result<Value, Status> {
     blocking::run_if_large(bytes.len(), || typed(document(context, bytes)?.value, &definition_name(group, version, kind), version, kind))
 }
 
-/// The options of a deletion; null if there are none. One that cannot be read, a dry run or a precondition perhaps, is not passed over.
+/// Decodes DeleteOptions, or returns null for an empty body. A malformed body is an error, since it may carry a dry run or a precondition.
 pub(crate) fn delete_options(context: &RequestContext, bytes: &[u8]) -> Result<Value, Status> {
     if bytes.is_empty() || bytes.trim_ascii() == b"null" {
         return Ok(Value::Null);
@@ -46,16 +46,16 @@ fn typed(value: Value, definition: &str, version: &str, kind: &str) -> Result<Va
     }
 }
 
-/// An object out of a body, with what it says twice.
+/// Decodes the request's object, and records it for auditing.
 pub(crate) fn document(context: &RequestContext, bytes: &[u8]) -> Result<Document, Status> {
     by_content_type(content_type(&context.headers), bytes)
         .inspect(|document| context.with_audit(|record| record.set_request_object(&document.value)))
 }
 
-/// The object that a request with this content type and body brings.
+/// Decodes a request body of the given content type into an object.
 ///
 /// # Errors
-/// As the client is told them.
+/// The Status that a client would get.
 pub fn read_object(content_type: &str, bytes: &[u8]) -> Result<Value, Status> {
     by_content_type(content_type, bytes).map(|document| document.value)
 }
@@ -84,7 +84,7 @@ pub(crate) fn from_yaml(bytes: &[u8]) -> Result<Document, Status> {
     if nests_deeper(&document.value, MAX_DEPTH) {
         return Err(Status::bad_request("the body of the request nests too deeply"));
     }
-    // Upstream makes JSON of it first, in which `2.0` comes out as `2`.
+    // Upstream converts YAML to JSON first, which turns `2.0` into `2`.
     tricorn_schema::normalize_custom(&mut document.value);
     Ok(document)
 }
@@ -99,8 +99,8 @@ pub(crate) fn from_cbor(bytes: &[u8]) -> Result<Document, Status> {
     Document::of(value).map_err(|error| invalid_body("CBOR", &error))
 }
 
-fn invalid_body(form: &str, error: &dyn std::fmt::Display) -> Status {
-    Status::bad_request(format!("the body of the request is not valid {form}: {error}"))
+fn invalid_body(format: &str, error: &dyn std::fmt::Display) -> Status {
+    Status::bad_request(format!("the body of the request is not valid {format}: {error}"))
 }
 
 #[cfg(test)]

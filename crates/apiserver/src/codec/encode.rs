@@ -1,5 +1,7 @@
-//! Objects in JSON, protobuf and CBOR. An object's own bytes are made once for each encoding and kept with it; answers, lists and events of
-//! watches are put around them.
+//! Encodes objects as JSON, protobuf and CBOR.
+//!
+//! An object's encoding, called an item, is computed once and cached with the object. Bodies, lists and watch events are framed around
+//! items.
 
 use super::media::{Encoding, Format, Meta, View};
 use super::{cbor, respond};
@@ -10,14 +12,14 @@ use tricorn_meta::{GroupVersionKind, Reason, Status};
 use tricorn_registry::{Encoding as CachedEncoding, Object};
 use tricorn_schema::protobuf::{self, EncodeError};
 
-/// The version and kind of what is type_meta, which protobuf has beside the object.
+/// The `apiVersion` and `kind` of a response, which protobuf carries outside the object.
 pub(crate) struct TypeMeta {
     pub api_version: String,
     pub kind: String,
 }
 
 impl TypeMeta {
-    /// Of one object.
+    /// For a single object.
     pub(crate) fn object(handler: &ResourceHandler, view: View) -> Self {
         match view {
             View::Metadata(meta) => Self { api_version: meta.api_version().to_owned(), kind: "PartialObjectMetadata".to_owned() },
@@ -25,7 +27,7 @@ impl TypeMeta {
         }
     }
 
-    /// Of a list.
+    /// For a list.
     pub(crate) fn list(handler: &ResourceHandler, view: View) -> Self {
         match view {
             View::Metadata(meta) => Self { api_version: meta.api_version().to_owned(), kind: "PartialObjectMetadataList".to_owned() },
@@ -33,40 +35,41 @@ impl TypeMeta {
         }
     }
 
-    /// Of a document that says so itself.
+    /// Read from a document.
     pub(crate) fn of(document: &Value) -> Self {
         let kind = GroupVersionKind::of(document);
         Self { api_version: kind.api_version(), kind: kind.kind }
     }
 }
 
-/// An object's own bytes. Those of the stored version are kept, and so are those of the metadata, which no version changes.
-pub(crate) fn item(handler: &ResourceHandler, form: Format, object: &Object) -> Result<Bytes, Status> {
-    let whole = form.view == View::Object && handler.serves_as_stored(object);
-    match (form.encoding, form.view) {
+/// Encodes an object as an item. The stored version's encoding is cached, and so is that of the metadata, which is the same in all
+/// versions.
+pub(crate) fn item(handler: &ResourceHandler, format: Format, object: &Object) -> Result<Bytes, Status> {
+    let whole = format.view == View::Object && handler.serves_as_stored(object);
+    match (format.encoding, format.view) {
         (Encoding::Json, _) if whole => return Ok(object.body().clone()),
         (Encoding::Json, View::Metadata(meta)) => return Ok(respond::partial_text(object, meta).into()),
         _ => {}
     }
-    // In protobuf the version stands beside the object.
-    let metadata = match form.view {
-        View::Metadata(meta) => meta == Meta::V1 || form.encoding == Encoding::Protobuf,
+    // In protobuf the version is outside the item, so both versions of the metadata share one.
+    let metadata = match format.view {
+        View::Metadata(meta) => meta == Meta::V1 || format.encoding == Encoding::Protobuf,
         _ => false,
     };
-    let cached = match form.encoding {
+    let cached = match format.encoding {
         Encoding::Protobuf if whole => CachedEncoding::Protobuf,
         Encoding::Protobuf if metadata => CachedEncoding::ProtobufMetadata,
         Encoding::Cbor if whole => CachedEncoding::Cbor,
         Encoding::Cbor if metadata => CachedEncoding::CborMetadata,
-        _ => return value_item(form.encoding, &respond::to_view(handler, form.view, &object.glance())),
+        _ => return value_item(format.encoding, &respond::to_view(handler, format.view, &object.glance())),
     };
     if metadata {
-        return object.encoded(cached, |value| value_item(form.encoding, &respond::partial(value, Meta::V1)));
+        return object.encoded(cached, |value| value_item(format.encoding, &respond::partial(value, Meta::V1)));
     }
-    object.encoded(cached, |value| value_item(form.encoding, value))
+    object.encoded(cached, |value| value_item(format.encoding, value))
 }
 
-/// The same of a document that nobody keeps.
+/// Encodes a value as an item, without caching.
 pub(crate) fn value_item(encoding: Encoding, value: &Value) -> Result<Bytes, Status> {
     Ok(match encoding {
         Encoding::Protobuf => protobuf::encode_raw(value).map_err(encode_error)?.into(),
@@ -75,7 +78,7 @@ pub(crate) fn value_item(encoding: Encoding, value: &Value) -> Result<Bytes, Sta
     })
 }
 
-/// A whole answer around an item.
+/// Wraps an item as a complete response body.
 pub(crate) fn body(encoding: Encoding, type_meta: &TypeMeta, item: &Bytes) -> Bytes {
     match encoding {
         Encoding::Protobuf => protobuf::seal(&type_meta.api_version, &type_meta.kind, item).into(),
@@ -84,7 +87,7 @@ pub(crate) fn body(encoding: Encoding, type_meta: &TypeMeta, item: &Bytes) -> By
     }
 }
 
-/// What a list has before and behind its items, which have these lengths.
+/// The bytes of a list before and after its items, which have these lengths.
 pub(crate) fn around_items(
     encoding: Encoding,
     type_meta: &TypeMeta,
@@ -101,7 +104,7 @@ pub(crate) fn around_items(
     })
 }
 
-/// Appends what a list has before the item with this number and length.
+/// Appends the separator or header that precedes item `number` of a list.
 pub(crate) fn open_item(encoding: Encoding, number: usize, length: usize, out: &mut Vec<u8>) {
     match encoding {
         Encoding::Protobuf => protobuf::open_item(length, out),
@@ -110,7 +113,7 @@ pub(crate) fn open_item(encoding: Encoding, number: usize, length: usize, out: &
     }
 }
 
-/// Appends one event of a watch around an item.
+/// Appends a watch event that contains `item`.
 pub(crate) fn event(encoding: Encoding, event: &str, type_meta: &TypeMeta, item: &[u8], out: &mut Vec<u8>) {
     match encoding {
         Encoding::Protobuf => protobuf::write_event(event, &type_meta.api_version, &type_meta.kind, item, out),
@@ -125,7 +128,7 @@ pub(crate) fn event(encoding: Encoding, event: &str, type_meta: &TypeMeta, item:
     }
 }
 
-/// What has no protobuf form is no failure of the server; what should have one and has not, is.
+/// A type without a protobuf message is a 406. A value that does not fit its message is a server error.
 fn encode_error(error: EncodeError) -> Status {
     match error {
         EncodeError::NoMessage { .. } => Status::custom(406, Reason::NotAcceptable, error.to_string(), None),

@@ -1,10 +1,10 @@
-//! What form an answer takes: read from `Accept`.
+//! Content negotiation: chooses a response's encoding and view from the `Accept` header.
 
 use super::cbor;
 use super::table::Include;
 use tricorn_meta::{Reason, Status};
 
-/// The encodings that are read and written.
+/// The media types of the supported encodings.
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const YAML: &str = "application/yaml";
 pub(crate) const PROTOBUF: &str = tricorn_schema::protobuf::MEDIA_TYPE;
@@ -19,10 +19,10 @@ pub(crate) enum Encoding {
 }
 
 impl Encoding {
-    /// In the order in which wildcards choose.
+    /// In order of preference for wildcards.
     const ALL: [Self; 4] = [Self::Json, Self::Yaml, Self::Protobuf, Self::Cbor];
 
-    /// The media type of an answer.
+    /// The media type of a response.
     pub(crate) fn media(self) -> &'static str {
         match self {
             Self::Json => JSON,
@@ -32,7 +32,7 @@ impl Encoding {
         }
     }
 
-    /// The media type of a watch; `None`: it cannot be watched in this encoding.
+    /// The media type of a watch, or `None` if this encoding cannot be streamed.
     pub(crate) fn stream_media(self) -> Option<&'static str> {
         match self {
             Self::Json => Some(JSON),
@@ -50,7 +50,7 @@ impl Encoding {
     }
 }
 
-/// The versions of meta.k8s.io. What is shown in them differs in nothing but the version: old clients know only the older one.
+/// The versions of `meta.k8s.io`. Their documents differ only in `apiVersion`; old clients know only `v1beta1`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Meta {
     V1,
@@ -74,11 +74,11 @@ impl Meta {
     }
 }
 
-/// What of the object is shown.
+/// The representation of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum View {
     Object,
-    /// A Table, with so much of each object in its rows.
+    /// A Table, and how much of each object its rows include.
     Table(Meta, Include),
     /// PartialObjectMetadata or its list.
     Metadata(Meta),
@@ -96,29 +96,29 @@ impl Format {
     pub(crate) const JSON: Self = Self { encoding: Encoding::Json, view: View::Object };
 }
 
-/// What a handler can make.
+/// What a handler can produce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Offer {
-    /// A document.
+    /// A single document without other views.
     Plain,
     /// Objects of built-in kinds.
     Objects,
-    /// Objects of custom kinds, which have no protobuf form but for their metadata.
+    /// Custom objects, of which only the metadata has a protobuf form.
     CustomObjects,
-    /// Discovery.
+    /// A discovery document.
     Discovery,
 }
 
 impl Offer {
-    fn supports(self, form: Format) -> bool {
-        let is_text = matches!(form.encoding, Encoding::Json | Encoding::Yaml);
-        match (form.view, self) {
-            (View::Object, Self::CustomObjects) => form.encoding != Encoding::Protobuf,
+    fn supports(self, format: Format) -> bool {
+        let is_text = matches!(format.encoding, Encoding::Json | Encoding::Yaml);
+        match (format.view, self) {
+            (View::Object, Self::CustomObjects) => format.encoding != Encoding::Protobuf,
             (View::Object, _) => true,
-            // Cells have no type that the other encodings could know.
+            // Table cells are untyped, so only the text encodings carry them.
             (View::Table(..), Self::Objects | Self::CustomObjects) => is_text,
             (View::Metadata(_), Self::Objects | Self::CustomObjects) => true,
-            (View::Discovery, Self::Discovery) => matches!(form.encoding, Encoding::Json | Encoding::Protobuf),
+            (View::Discovery, Self::Discovery) => matches!(format.encoding, Encoding::Json | Encoding::Protobuf),
             _ => false,
         }
     }
@@ -152,7 +152,7 @@ impl<'a> Clause<'a> {
         clause
     }
 
-    fn form(&self, offer: Offer) -> Option<Format> {
+    fn format(&self, offer: Offer) -> Option<Format> {
         let view = match (self.as_kind, self.group) {
             ("", _) => View::Object,
             ("Table", "meta.k8s.io") => View::Table(Meta::parse(self.version)?, Include::Metadata),
@@ -169,14 +169,15 @@ impl<'a> Clause<'a> {
     }
 }
 
-/// The best form that the client accepts and the handler can make. What a Table includes is in the query, not here.
+/// Returns the client's most preferred format that the handler can produce. A Table's `includeObject` comes from the query and is set
+/// later.
 pub(crate) fn negotiate(accept: &str, offer: Offer) -> Result<Format, Status> {
     choose(accept, offer).ok_or_else(|| Status::not_acceptable(&[JSON, YAML, PROTOBUF, CBOR]))
 }
 
-/// Refuses who wants the metadata of one object and is to get a list, or the other way round.
+/// Rejects a request for PartialObjectMetadata that would get a list, or the reverse.
 pub(crate) fn check_cardinality(accept: &str, offer: Offer, is_list: bool) -> Result<(), Status> {
-    let wanted = clauses(accept).find(|clause| clause.form(offer).is_some()).map_or("", |clause| clause.as_kind);
+    let wanted = clauses(accept).find(|clause| clause.format(offer).is_some()).map_or("", |clause| clause.as_kind);
     if wanted.ends_with("List") == is_list {
         return Ok(());
     }
@@ -184,9 +185,9 @@ pub(crate) fn check_cardinality(accept: &str, offer: Offer, is_list: bool) -> Re
     Err(Status::custom(406, Reason::NotAcceptable, message, None))
 }
 
-/// The form for a watch.
+/// Negotiates the format of a watch.
 pub(crate) fn negotiate_stream(accept: &str, offer: Offer) -> Result<Format, Status> {
-    choose(accept, offer).filter(|form| form.encoding.stream_media().is_some()).ok_or_else(|| {
+    choose(accept, offer).filter(|format| format.encoding.stream_media().is_some()).ok_or_else(|| {
         Status::not_acceptable(&[
             "application/json;stream=watch",
             "application/vnd.kubernetes.protobuf;stream=watch",
@@ -199,10 +200,10 @@ fn choose(accept: &str, offer: Offer) -> Option<Format> {
     if accept.trim().is_empty() {
         return Some(Format::JSON);
     }
-    clauses(accept).find_map(|clause| clause.form(offer))
+    clauses(accept).find_map(|clause| clause.format(offer))
 }
 
-/// What a client accepts, the best first.
+/// The clauses of an `Accept` header, most preferred first.
 pub(crate) fn clauses(accept: &str) -> impl Iterator<Item = Clause<'_>> {
     let mut clauses: Vec<_> = accept.split(',').map(|text| Clause::parse(text.trim())).collect();
     let wildcards = |clause: &Clause<'_>| clause.media.matches('*').count();
@@ -218,7 +219,7 @@ mod tests {
     const METADATA: &str = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
 
     #[test]
-    fn clients_get_what_they_like_best_of_what_there_is() {
+    fn the_most_preferred_supported_format_is_chosen() {
         use Encoding::{Cbor, Json, Protobuf, Yaml};
         let table = View::Table(Meta::V1, Include::Metadata);
         let old_table = "application/json;as=Table;v=v1beta1;g=meta.k8s.io";
@@ -252,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_made_is_refused_with_what_can() {
+    fn an_unsupported_format_gets_406_with_the_supported_ones() {
         let all = "only the following media types are accepted: application/json, application/yaml, application/vnd.kubernetes.protobuf, application/cbor";
         for (accept, offer) in [
             ("text/html", Offer::Objects),

@@ -1,4 +1,4 @@
-//! Answers: objects and lists in the form that the client wants, and refusals.
+//! Builds responses: objects and lists in the negotiated format, and errors.
 
 mod list_stream;
 
@@ -26,58 +26,58 @@ use std::sync::OnceLock;
 use tricorn_meta::Status;
 use tricorn_registry::{Listing, Object};
 
-/// Answers from this size on are compressed for clients that take gzip.
+/// Responses of at least this size are compressed for clients that accept gzip.
 const MIN_GZIP_BYTES: usize = 128 << 10;
 
-/// The form for an object or a list.
-fn object_form(context: &RequestContext, offer: Offer, is_list: bool) -> Result<Format, Status> {
+/// Negotiates the format of an object or list.
+fn object_format(context: &RequestContext, offer: Offer, is_list: bool) -> Result<Format, Status> {
     let accept = context.header(ACCEPT);
-    let form = media::negotiate(accept, offer)?;
-    if matches!(form.view, View::Metadata(_)) {
+    let format = media::negotiate(accept, offer)?;
+    if matches!(format.view, View::Metadata(_)) {
         media::check_cardinality(accept, offer, is_list)?;
     }
-    with_include(context, form)
+    with_include(context, format)
 }
 
-/// Whether there is a form for the answer: asked before anything is done, so that nothing is done for who cannot be answered.
+/// Fails with 406 if no format is acceptable. Call it first, so that a request that cannot be answered has no effect.
 pub(crate) fn check_acceptable(context: &RequestContext, handler: &ResourceHandler) -> Result<(), Status> {
     media::negotiate(context.header(ACCEPT), offer(handler)).map(drop)
 }
 
-/// The form for a watch.
-pub(crate) fn watch_form(context: &RequestContext, handler: &ResourceHandler) -> Result<Format, Status> {
+/// Negotiates the format of a watch.
+pub(crate) fn watch_format(context: &RequestContext, handler: &ResourceHandler) -> Result<Format, Status> {
     with_include(context, media::negotiate_stream(context.header(ACCEPT), offer(handler))?)
 }
 
-fn with_include(context: &RequestContext, mut form: Format) -> Result<Format, Status> {
-    if let View::Table(_, include) = &mut form.view {
+fn with_include(context: &RequestContext, mut format: Format) -> Result<Format, Status> {
+    if let View::Table(_, include) = &mut format.view {
         *include = Include::of(&context.query)?;
     }
-    Ok(form)
+    Ok(format)
 }
 
 fn offer(handler: &ResourceHandler) -> Offer {
     if handler.is_builtin() { Offer::Objects } else { Offer::CustomObjects }
 }
 
-/// One object.
+/// Responds with one stored object.
 pub(crate) fn object(context: &RequestContext, handler: &ResourceHandler, code: StatusCode, object: &Object) -> HandlerResult {
-    let form = object_form(context, offer(handler), false)?;
+    let format = object_format(context, offer(handler), false)?;
     context.with_audit(|record| record.set_response_body(|| 0, || Cow::Owned(handler.to_served_version(&object.glance()))));
-    match form.encoding {
+    match format.encoding {
         Encoding::Protobuf | Encoding::Cbor => {
-            let item = encode::item(handler, form, object)?;
-            let body = encode::body(form.encoding, &TypeMeta::object(handler, form.view), &item);
-            Ok(bytes(context, code, form.encoding.media(), body))
+            let item = encode::item(handler, format, object)?;
+            let body = encode::body(format.encoding, &TypeMeta::object(handler, format.view), &item);
+            Ok(bytes(context, code, format.encoding.media(), body))
         }
-        Encoding::Json if form.view == View::Object && handler.serves_as_stored(object) && !wants_pretty(context) => {
+        Encoding::Json if format.view == View::Object && handler.serves_as_stored(object) && !wants_pretty(context) => {
             Ok(bytes(context, code, media::JSON, object.body().clone()))
         }
-        _ => encode_value(context, code, form, &to_view(handler, form.view, &object.glance())),
+        _ => encode_value(context, code, format, &to_view(handler, format.view, &object.glance())),
     }
 }
 
-/// One object as a table or as its metadata.
+/// Converts a stored object to the requested view.
 pub(crate) fn to_view(handler: &ResourceHandler, view: View, object: &Value) -> Value {
     match view {
         View::Table(meta, include) => table::of(handler, &[object], (meta, include), version_of(object), object_meta::now()),
@@ -91,52 +91,53 @@ fn version_of(object: &Value) -> Value {
     json!({"resourceVersion": object_meta::text(object, "resourceVersion")})
 }
 
-/// Only the metadata of an object.
+/// The object as PartialObjectMetadata.
 pub(crate) fn partial(object: &Value, meta: Meta) -> Value {
     json!({"kind": "PartialObjectMetadata", "apiVersion": meta.api_version(), "metadata": object["metadata"]})
 }
 
-/// The same as JSON, cut out of the object's text: the garbage collector wants it of every write.
+/// The object as PartialObjectMetadata in JSON, cut from its stored text without parsing. The garbage collector watches this for every
+/// write.
 pub(crate) fn partial_text(object: &Object, meta: Meta) -> String {
     format!(r#"{{"kind":"PartialObjectMetadata","apiVersion":"{}","metadata":{}}}"#, meta.api_version(), object.metadata_text())
 }
 
-/// A document of a built-in kind that no endpoint stores, such as the Scale of `endpoint`'s object, in the form for an object.
+/// Responds with an object of a built-in kind that is derived from one of `handler`'s, such as its Scale.
 pub(crate) fn unstored(context: &RequestContext, handler: &ResourceHandler, code: StatusCode, document: &Value) -> HandlerResult {
-    let form = object_form(context, offer(handler), false)?;
-    match form.view {
+    let format = object_format(context, offer(handler), false)?;
+    match format.view {
         View::Table(meta, include) => {
             let table = table::unstored(handler, document, (meta, include), version_of(document), object_meta::now());
-            encode_value(context, code, form, &table)
+            encode_value(context, code, format, &table)
         }
-        View::Metadata(meta) => encode_value(context, code, form, &partial(document, meta)),
-        _ => encode_value(context, code, form, document),
+        View::Metadata(meta) => encode_value(context, code, format, &partial(document, meta)),
+        _ => encode_value(context, code, format, document),
     }
 }
 
-/// A list, or a page of one.
+/// Responds with a list, or a page of one.
 pub(crate) fn list(context: &RequestContext, handler: &ResourceHandler, listing: Listing) -> HandlerResult {
-    let form = object_form(context, offer(handler), true)?;
+    let format = object_format(context, offer(handler), true)?;
     let mut metadata = list_metadata(&listing);
-    // Clients without types index by it, as upstream's lists of custom kinds always have it.
-    if !handler.is_builtin() && listing.continuation.is_none() && form.view == View::Object {
+    // Upstream's lists of custom objects always have this field, and untyped clients index it.
+    if !handler.is_builtin() && listing.continuation.is_none() && format.view == View::Object {
         metadata["continue"] = "".into();
     }
-    let (type_meta, encoding) = (TypeMeta::list(handler, form.view), form.encoding);
+    let (type_meta, encoding) = (TypeMeta::list(handler, format.view), format.encoding);
     let size = || listing.objects.iter().map(|object| object.body().len()).sum();
     let body = || Cow::Owned(blocking::run_if_large(size(), || list_value(handler, View::Object, &listing, metadata.clone())));
     context.with_audit(|record| record.set_response_body(size, body));
-    // What people read is laid out as a whole.
-    if encoding == Encoding::Yaml || matches!(form.view, View::Table(..)) || (encoding == Encoding::Json && wants_pretty(context)) {
+    // These formats are built as one document instead of being streamed.
+    if encoding == Encoding::Yaml || matches!(format.view, View::Table(..)) || (encoding == Encoding::Json && wants_pretty(context)) {
         return blocking::run_if_large(size(), || {
-            encode_value(context, StatusCode::OK, form, &list_value(handler, form.view, &listing, metadata))
+            encode_value(context, StatusCode::OK, format, &list_value(handler, format.view, &listing, metadata))
         });
     }
-    if form == Format::JSON && listing.objects.iter().all(|object| handler.serves_as_stored(object)) {
+    if format == Format::JSON && listing.objects.iter().all(|object| handler.serves_as_stored(object)) {
         return Ok(streamed(context, encoding, ListStream::new(encoding, &type_meta, &metadata, listing.objects, |object| object.body())?));
     }
     let items: Result<Vec<Bytes>, Status> =
-        blocking::run_if_large(size(), || listing.objects.iter().map(|object| encode::item(handler, form, object)).collect());
+        blocking::run_if_large(size(), || listing.objects.iter().map(|object| encode::item(handler, format, object)).collect());
     Ok(streamed(context, encoding, ListStream::new(encoding, &type_meta, &metadata, items?, |item| item)?))
 }
 
@@ -144,7 +145,7 @@ fn streamed<T: Send + Unpin + 'static>(context: &RequestContext, encoding: Encod
     if !should_gzip(context, chunks.len()) {
         return plain(StatusCode::OK, encoding.media(), Body::new(chunks));
     }
-    // A piece takes a millisecond, and a fast client would never make this wait: others have their turn in between.
+    // Compressing a chunk takes a millisecond and a fast client never blocks, so yield between chunks.
     let chunks = stream::iter(chunks.compressed()).filter(|chunk| {
         let has_bytes = !chunk.as_ref().is_ok_and(Vec::is_empty);
         tokio::task::yield_now().map(move |()| has_bytes)
@@ -177,12 +178,12 @@ fn list_metadata(listing: &Listing) -> Value {
     Value::Object(metadata)
 }
 
-/// Any other document of the API's types.
+/// Responds with any other API object.
 pub(crate) fn value(context: &RequestContext, code: StatusCode, value: &Value) -> HandlerResult {
     encode_value(context, code, media::negotiate(context.header(ACCEPT), Offer::Plain)?, value)
 }
 
-/// A Status in the place of an object, where a client may have asked for a view of one.
+/// Responds with a Status to a request that may have asked for a view of an object.
 pub(crate) fn status(context: &RequestContext, code: StatusCode, status: &Status) -> HandlerResult {
     let encoding = media::negotiate(context.header(ACCEPT), Offer::Objects)?.encoding;
     let mut status = status.to_json();
@@ -193,22 +194,22 @@ pub(crate) fn status(context: &RequestContext, code: StatusCode, status: &Status
     encode_value(context, code, Format { encoding, view: View::Object }, &status)
 }
 
-/// A document that is none of the API's types, and is JSON whatever the client would like.
+/// Responds with a document that is not an API object, as JSON regardless of `Accept`.
 pub(crate) fn json_document(context: &RequestContext, value: &Value) -> HandlerResult {
     Ok(bytes(context, StatusCode::OK, media::JSON, document(Encoding::Json, value)?))
 }
 
-/// The same for a document that upstream writes for people, whoever reads it.
+/// Like [`json_document`], but always indented, as upstream serves it.
 pub(crate) fn pretty_document(context: &RequestContext, value: &Value) -> HandlerResult {
     Ok(bytes(context, StatusCode::OK, media::JSON, pretty_json(value)?))
 }
 
-fn encode_value(context: &RequestContext, code: StatusCode, form: Format, value: &Value) -> HandlerResult {
+fn encode_value(context: &RequestContext, code: StatusCode, format: Format, value: &Value) -> HandlerResult {
     context.with_audit(|record| record.set_response_body(|| 0, || Cow::Borrowed(value)));
-    Ok(bytes(context, code, form.encoding.media(), document_for(Some(context), form.encoding, value)?))
+    Ok(bytes(context, code, format.encoding.media(), document_for(Some(context), format.encoding, value)?))
 }
 
-/// Whether somebody is going to read the answer: so `pretty` says, or the name of the program that asks.
+/// Whether to indent JSON: as `pretty` says, or else if the user agent is a browser, curl or Wget.
 fn wants_pretty(context: &RequestContext) -> bool {
     const PROGRAMS: [&str; 3] = ["curl", "Wget", "Mozilla/5.0"];
     match context.query.get("pretty") {
@@ -217,7 +218,7 @@ fn wants_pretty(context: &RequestContext) -> bool {
     }
 }
 
-/// A whole document in an encoding; JSON in lines, where somebody is going to read it.
+/// Encodes a document, indenting JSON if the client wants that.
 fn document_for(context: Option<&RequestContext>, encoding: Encoding, value: &Value) -> Result<Bytes, Status> {
     if encoding == Encoding::Json && context.is_some_and(wants_pretty) { pretty_json(value) } else { document(encoding, value) }
 }
@@ -226,7 +227,7 @@ fn pretty_json(value: &Value) -> Result<Bytes, Status> {
     Ok(serde_json::to_vec_pretty(value).map_err(Status::internal)?.into())
 }
 
-/// A whole document in an encoding.
+/// Encodes a complete document.
 fn document(encoding: Encoding, value: &Value) -> Result<Bytes, Status> {
     Ok(match encoding {
         Encoding::Json => {
@@ -234,18 +235,18 @@ fn document(encoding: Encoding, value: &Value) -> Result<Bytes, Status> {
             text.push(b'\n');
             text.into()
         }
-        // Clients read YAML 1.1, in which `no`, `1:30` and `2020-01-01` are no texts unless they are in quotes: this library sets them.
+        // Clients parse YAML 1.1, where unquoted `no`, `1:30` and `2020-01-01` are not strings. This library quotes them.
         Encoding::Yaml => serde_saphyr::to_string(value).map_err(Status::internal)?.into(),
         Encoding::Protobuf | Encoding::Cbor => encode::body(encoding, &TypeMeta::of(value), &encode::value_item(encoding, value)?),
     })
 }
 
-/// Bytes, compressed where that pays and the client takes it.
+/// Responds with `body`, compressed if it is large and the client accepts gzip.
 pub(crate) fn bytes(context: &RequestContext, code: StatusCode, media: &'static str, body: Bytes) -> Response<Body> {
     CachedBody::new(body).respond(context, code, media)
 }
 
-/// What is answered again and again. It is compressed once, for the first who takes it so.
+/// A body that is served repeatedly. It is compressed once, on first demand.
 pub(crate) struct CachedBody {
     body: Bytes,
     compressed: OnceLock<Option<Bytes>>,
@@ -266,7 +267,7 @@ impl CachedBody {
     }
 }
 
-/// Whether so many bytes are to be compressed.
+/// Whether a body of this length is compressed for this client.
 fn should_gzip(context: &RequestContext, length: usize) -> bool {
     length >= MIN_GZIP_BYTES && context.header(ACCEPT_ENCODING).split(',').any(|coding| coding.trim() == "gzip")
 }
@@ -301,28 +302,28 @@ pub(crate) fn text(code: StatusCode, body: impl Into<Body>) -> Response<Body> {
     response
 }
 
-/// Nothing but a code.
+/// A response without a body.
 pub(crate) fn empty(code: StatusCode) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = code;
     response
 }
 
-/// The answer to a path that nobody knows.
+/// The plain-text 404 for an unknown path.
 pub(crate) fn page_not_found() -> Response<Body> {
     text(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 
-/// A refusal.
+/// An error response, in an encoding that the client accepts, or else in JSON.
 pub(crate) fn error(context: Option<&RequestContext>, status: &Status) -> Response<Body> {
     let accept = context.map_or("", |context| context.header(ACCEPT));
-    let form = media::negotiate(accept, Offer::Plain).unwrap_or(Format::JSON);
+    let format = media::negotiate(accept, Offer::Plain).unwrap_or(Format::JSON);
     let document = status.to_json();
     if let Some(context) = context {
         context.with_audit(|record| record.set_status(&document));
     }
-    let (media, body) = match document_for(context, form.encoding, &document) {
-        Ok(body) => (form.encoding.media(), body),
+    let (media, body) = match document_for(context, format.encoding, &document) {
+        Ok(body) => (format.encoding.media(), body),
         Err(_) => (media::JSON, document.to_string().into()),
     };
     let mut response = Response::new(Body::from(body));

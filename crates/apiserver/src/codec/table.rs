@@ -1,4 +1,4 @@
-//! Objects as a Table of meta.k8s.io: what `kubectl get` prints.
+//! Converts objects to a `meta.k8s.io` Table, which `kubectl get` prints.
 
 use super::media::Meta;
 use super::respond::partial;
@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::borrow::Cow;
 use tricorn_meta::{FieldError, FieldPath, GroupVersionKind, Status, Timestamp};
 
-/// What a row holds of its object, beside the cells.
+/// How much of its object a row includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Include {
     None,
@@ -18,7 +18,7 @@ pub(crate) enum Include {
 }
 
 impl Include {
-    /// What the client asks for; the metadata if it does not say.
+    /// Parses `includeObject`. The default is the metadata.
     pub(crate) fn of(query: &Query) -> Result<Self, Status> {
         match query.get("includeObject") {
             None | Some("Metadata") => Ok(Self::Metadata),
@@ -33,19 +33,19 @@ impl Include {
     }
 }
 
-/// The version that a Table is in, and what its rows hold.
+/// A Table's API version, and what its rows include.
 type TableOptions = (Meta, Include);
 
-/// Objects of one kind as a Table. `metadata` is the list's, or has the version of the one object.
+/// A Table of objects of one kind. `metadata` is the list's, or holds a single object's `resourceVersion`.
 pub(crate) fn of(handler: &ResourceHandler, objects: &[&Value], options: TableOptions, metadata: Value, now: Timestamp) -> Value {
-    // Columns are those of the version in which objects are stored now.
+    // Columns are defined on the current storage version.
     let converted: Vec<Cow<'_, Value>> = objects.iter().map(|object| handler.to_current_storage_version(object)).collect();
     let objects: Vec<&Value> = converted.iter().map(AsRef::as_ref).collect();
     let objects = &tricorn_schema::columns::in_order(&handler.group, &handler.kind, &objects);
     fill_rows(handler.table(objects, now), objects, options, metadata, |object| handler.to_served_version(object))
 }
 
-/// A document of a built-in kind that no endpoint stores, and that is about an object of this one, as a Table.
+/// A Table of a built-in object that is derived from one of `handler`'s, such as its Scale.
 pub(crate) fn unstored(handler: &ResourceHandler, document: &Value, options: TableOptions, metadata: Value, now: Timestamp) -> Value {
     let kind = GroupVersionKind::of(document);
     let table = if kind.kind == "Scale" && !handler.is_builtin() {
@@ -67,7 +67,7 @@ fn fill_rows(
     table["metadata"] = metadata;
     for (row, object) in table["rows"].as_array_mut().into_iter().flatten().zip(objects) {
         row["object"] = match include {
-            // Upstream writes null, it does not leave the field out.
+            // Upstream writes null instead of omitting the field.
             Include::None => Value::Null,
             Include::Metadata => partial(object, meta),
             Include::Object => show(object),

@@ -1,4 +1,4 @@
-//! `/openapi/v2` and `/openapi/v3`: what `kubectl explain` reads, and where clients look up what a request may say.
+//! `/openapi/v2` and `/openapi/v3`, which `kubectl explain` and client-side validation read.
 
 use super::{hash, with_etag};
 use crate::blocking;
@@ -19,28 +19,28 @@ use tokio::sync::Semaphore;
 use tricorn_meta::Status;
 use tricorn_schema::{openapi, openapi_proto};
 
-/// What the documents are called in protobuf: first as answers are, then as older clients ask for them.
+/// The protobuf media types: first the one that responses use, then the one that older clients ask for.
 const PROTOBUF_V2: [&str; 2] =
     ["application/com.github.proto-openapi.spec.v2.v1.0+protobuf", "application/com.github.proto-openapi.spec.v2@v1.0+protobuf"];
 const PROTOBUF_V3: [&str; 2] =
     ["application/com.github.proto-openapi.spec.v3.v1.0+protobuf", "application/com.github.proto-openapi.spec.v3@v1.0+protobuf"];
-/// For how long clients may keep a document whose address changes with it: a year, which is as long as there is.
+/// The `Cache-Control` of a document whose URL contains its hash. A year is the customary maximum.
 const CACHE_IMMUTABLE: &str = "public, immutable, max-age=31536000";
 
-/// All definitions, once; they are asked for rarely.
+/// The definitions of all built-in types, loaded on first use.
 static DEFINITIONS: LazyLock<Map<String, Value>> = LazyLock::new(openapi::described_definitions);
 
-/// Changes with the built-in types, and with the way in which documents are written, of which one is enough to tell.
+/// A hash of the built-in types and of the document generator, which one sample document stands for.
 static BUILTIN_HASH: LazyLock<String> = LazyLock::new(|| {
     let one = openapi::v3("api/v1", &DEFINITIONS, tricorn_schema::catalog().resources(), &[]);
     let text = format!("{one}{}", serde_json::to_string(&*DEFINITIONS).unwrap_or_default());
     hash(&[text.as_bytes(), &openapi_proto::encode_v3(&one)].concat())
 });
 
-/// The v2 document of everything that is served. Each of its forms is written for the first who asks for it, and kept.
+/// The v2 document. Each encoding is generated on first request and cached.
 #[derive(Default)]
 struct V2Document {
-    /// The text, and the tag of both forms.
+    /// The JSON, and the ETag of both encodings.
     text: OnceLock<(CachedBody, String)>,
     protobuf: OnceLock<CachedBody>,
 }
@@ -68,7 +68,7 @@ fn build_v2(handlers: &HandlerTable) -> Value {
     openapi::v2(&definitions, handlers.resources(), &customs)
 }
 
-/// Whether a path is one of these documents'.
+/// Whether the path addresses an OpenAPI document.
 pub(crate) fn is_document(path: &str) -> bool {
     matches!(path.trim_end_matches('/'), "/openapi/v2" | "/openapi/v3") || path.starts_with("/openapi/v3/")
 }
@@ -102,11 +102,11 @@ impl OpenApi {
 }
 
 fn v2(document: &V2Document, handlers: &HandlerTable, context: &RequestContext) -> HandlerResult {
-    let form = form(context.header(ACCEPT), PROTOBUF_V2)?;
+    let format = format(context.header(ACCEPT), PROTOBUF_V2)?;
     let (text, tag) = document.text(handlers);
     with_etag(context, tag, || {
-        let cached = if form == media::JSON { text } else { document.protobuf(handlers) };
-        Ok(cached.respond(context, StatusCode::OK, form))
+        let cached = if format == media::JSON { text } else { document.protobuf(handlers) };
+        Ok(cached.respond(context, StatusCode::OK, format))
     })
 }
 
@@ -116,14 +116,14 @@ fn v3(handlers: &HandlerTable, context: &RequestContext) -> HandlerResult {
     if root.is_empty() {
         let url = |root| json!({"serverRelativeURL": address(root, &document_hash(handlers, root))});
         let paths: Value = roots.iter().map(|root| (root, url(root))).collect();
-        // It is JSON whatever the client would like.
+        // The index is JSON regardless of `Accept`.
         let text = serde_json::to_vec(&json!({"paths": paths})).map_err(Status::internal)?;
         return with_etag(context, &hash(&text), || Ok(respond::bytes(context, StatusCode::OK, media::JSON, text.into())));
     }
     if !roots.contains(root) {
         return Err(Status::path_not_found());
     }
-    let form = form(context.header(ACCEPT), PROTOBUF_V3)?;
+    let format = format(context.header(ACCEPT), PROTOBUF_V3)?;
     let (requested, current) = (context.query.get("hash"), document_hash(handlers, root));
     if requested.is_some_and(|requested| requested != current) {
         let moved = Response::builder().status(StatusCode::MOVED_PERMANENTLY).header(LOCATION, address(root, &current));
@@ -132,18 +132,18 @@ fn v3(handlers: &HandlerTable, context: &RequestContext) -> HandlerResult {
     let mut response = with_etag(context, &current, || {
         let customs: Vec<_> = under(handlers, root).filter_map(ResourceHandler::published).collect();
         let document = openapi::v3(root, &DEFINITIONS, handlers.resources(), &customs);
-        let body = if form == media::JSON { document.to_string().into_bytes() } else { openapi_proto::encode_v3(&document) };
-        Ok(respond::bytes(context, StatusCode::OK, form, body.into()))
+        let body = if format == media::JSON { document.to_string().into_bytes() } else { openapi_proto::encode_v3(&document) };
+        Ok(respond::bytes(context, StatusCode::OK, format, body.into()))
     })?;
     if requested.is_some() {
-        // Another document would have another address.
+        // The URL changes with the content.
         response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static(CACHE_IMMUTABLE));
     }
     Ok(response)
 }
 
-/// The form that a client likes best of a document's two, JSON and protobuf, by the name that the answer has.
-fn form(accept: &str, protobuf: [&'static str; 2]) -> Result<&'static str, Status> {
+/// Chooses between JSON and protobuf, and returns the response's media type.
+fn format(accept: &str, protobuf: [&'static str; 2]) -> Result<&'static str, Status> {
     let preferred = media::clauses(accept).find_map(|clause| match clause.media {
         "" | "*/*" | "application/*" | media::JSON => Some(media::JSON),
         name => protobuf.contains(&name).then_some(protobuf[0]),
@@ -151,7 +151,7 @@ fn form(accept: &str, protobuf: [&'static str; 2]) -> Result<&'static str, Statu
     preferred.ok_or_else(|| Status::not_acceptable(&[media::JSON, protobuf[0]]))
 }
 
-/// Where a document is that will never be another.
+/// The URL of a document with this content hash.
 fn address(root: &str, hash: &str) -> String {
     format!("/openapi/v3/{root}?hash={hash}")
 }
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_schema_that_is_asked_for_by_its_hash_is_kept_for_good() {
+    async fn a_document_requested_by_hash_is_immutable() {
         let api = TestApi::start().await;
         let current = &*current(&api).await;
         for (url, code, cached, moved) in [
@@ -202,12 +202,12 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn the_schema_comes_in_the_form_that_is_asked_for() {
+    async fn documents_come_in_the_requested_encoding() {
         const BOTH: &str = "text/html, application/com.github.proto-openapi.spec.v3.v1.0+protobuf, application/json";
-        const RATHER_JSON: &str = "application/com.github.proto-openapi.spec.v3.v1.0+protobuf;q=0.5, application/json";
+        const PREFERS_JSON: &str = "application/com.github.proto-openapi.spec.v3.v1.0+protobuf;q=0.5, application/json";
         let api = TestApi::start().await;
         let ([two, old_two], [three, old_three]) = (PROTOBUF_V2, PROTOBUF_V3);
-        for (path, accept, code, form, begins) in [
+        for (path, accept, code, format, begins) in [
             ("/openapi/v2", media::JSON, 200, media::JSON, b"{\""),
             ("/openapi/v2", two, 200, two, b"\x0a\x03"),
             ("/openapi/v2", old_two, 200, two, b"\x0a\x03"),
@@ -217,20 +217,24 @@ mod tests {
             (APPS, three, 200, three, b"\x0a\x05"),
             (APPS, old_three, 200, three, b"\x0a\x05"),
             (APPS, BOTH, 200, three, b"\x0a\x05"),
-            (APPS, RATHER_JSON, 200, media::JSON, b"{\""),
+            (APPS, PREFERS_JSON, 200, media::JSON, b"{\""),
             (APPS, two, 406, media::JSON, b"{\""),
         ] {
             let response = api.request(Request::get(path).header(ACCEPT, accept), Body::empty()).await;
-            assert_eq!((response.status().as_u16(), response.headers()[CONTENT_TYPE].to_str().unwrap()), (code, form), "{path}: {accept}");
+            assert_eq!(
+                (response.status().as_u16(), response.headers()[CONTENT_TYPE].to_str().unwrap()),
+                (code, format),
+                "{path}: {accept}"
+            );
             let bytes = within(response.into_body().collect()).await.unwrap().to_bytes();
             assert!(bytes.starts_with(begins), "{path}: {accept}");
         }
         api.stop().await;
     }
 
-    /// To write it takes many times longer than to send it.
+    /// Generating it takes many times longer than sending it.
     #[tokio::test(flavor = "multi_thread")]
-    async fn the_schema_of_everything_is_written_once() {
+    async fn the_v2_document_is_generated_once() {
         let api = TestApi::start().await;
         let ask = async |accept: &str, coding: &str| {
             let request = Request::get("/openapi/v2").header(ACCEPT, accept).header(ACCEPT_ENCODING, coding);
@@ -238,7 +242,7 @@ mod tests {
         };
         for accept in [media::JSON, PROTOBUF_V2[0]] {
             for coding in ["", "gzip"] {
-                // Both are there: what lies in the same place is the same.
+                // Both buffers are alive, so equal addresses mean the same buffer.
                 let (one, other) = (ask(accept, coding).await, ask(accept, coding).await);
                 assert!(!one.is_empty() && one.as_ptr() == other.as_ptr(), "{accept} {coding}");
                 assert_eq!(one.starts_with(&[0x1f, 0x8b]), coding == "gzip", "{accept}");
@@ -248,7 +252,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn the_hash_is_the_tag_of_every_form() {
+    async fn all_encodings_share_the_hash_as_their_etag() {
         let api = TestApi::start().await;
         let current = current(&api).await;
         let tag = format!("\"{}\"", current.split_once("?hash=").unwrap().1);

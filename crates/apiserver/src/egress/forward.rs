@@ -28,7 +28,7 @@ impl Egress {
             let (parts, _) = response.into_parts();
             return Ok(Response::from_parts(parts, Body::empty()));
         }
-        // A client would follow a redirect with its own rights, to a command in another pod, say (CVE-2020-8559).
+        // The client would follow a redirect with its own credentials, for example to an exec in another pod (CVE-2020-8559).
         if is_upgrade && response.status() < StatusCode::BAD_REQUEST {
             return Err(Status::internal(format!("invalid upgrade response: status code {}", response.status().as_u16())));
         }
@@ -42,10 +42,10 @@ impl Egress {
 
 fn outgoing(path: &str, request: Request<Body>) -> Result<Request<Body>, Status> {
     let (mut parts, body) = request.into_parts();
-    parts.uri = path.parse::<Uri>().map_err(|error| Status::bad_request(format!("proxy to {path}: {error}")))?;
+    parts.uri = path.parse::<Uri>().map_err(|error| Status::bad_request(format!("invalid proxy path {path}: {error}")))?;
     parts.version = http::Version::HTTP_11;
     parts.extensions = http::Extensions::new();
-    // The user's credentials are ours to know only.
+    // The backend must not see the user's credentials.
     parts.headers.remove(AUTHORIZATION);
     let impersonation: Vec<_> = parts.headers.keys().filter(|name| name.as_str().starts_with("impersonate-")).cloned().collect();
     for name in impersonation {
@@ -63,11 +63,11 @@ async fn pipe(client: OnUpgrade, backend: OnUpgrade) {
     let (client, backend) = match tokio::try_join!(client, backend) {
         Ok(both) => both,
         Err(error) => {
-            tracing::debug!(%error, "a connection could not be upgraded");
+            tracing::debug!(%error, "failed to upgrade a proxied connection");
             return;
         }
     };
     if let Err(error) = carry(TokioIo::new(client), TokioIo::new(backend)).await {
-        tracing::debug!(%error, "an upgraded connection broke");
+        tracing::debug!(%error, "upgraded connection failed");
     }
 }

@@ -11,9 +11,9 @@ use tricorn_meta::json::{list, text};
 use tricorn_pki::unverified_client_config;
 use tricorn_registry::Object;
 
-/// The kubelet's port where a node does not say another.
+/// The kubelet's port if the node's status has none.
 const KUBELET_PORT: u16 = 10250;
-/// So many of a Service's addresses are looked at for one that is its pod's: each takes a read.
+/// At most this many of a Service's addresses are checked against their pods. Each check is a read.
 const MAX_TRIED_ADDRESSES: usize = 16;
 
 impl Egress {
@@ -91,12 +91,12 @@ impl Upstream {
     }
 }
 
-/// TLS to pods and what is behind Services: they sign for themselves.
+/// TLS without certificate verification, for pods and Services, whose certificates are typically self-signed.
 fn unverified() -> Result<Arc<ClientConfig>, Status> {
     unverified_client_config().map(Arc::new).map_err(Status::internal)
 }
 
-/// Whether an address may be a pod's. Who writes a pod's status must not be led to what only this machine reaches.
+/// Whether an address can be a pod's. Permission to write a pod's status must not give access to addresses that only this host can reach.
 fn is_routable(address: IpAddr) -> bool {
     let address = address.to_canonical();
     let is_link_local = match address {
@@ -112,13 +112,13 @@ fn first_port(pod: &Value) -> Option<u16> {
     containers.iter().find_map(|container| u16::try_from(container["ports"][0]["containerPort"].as_u64()?).ok())
 }
 
-/// The name of the Service's port `number`; an only port may have none.
+/// The name of the Service's port `number`. It is empty for a single unnamed port.
 fn port_name(service: &Value, number: u64) -> Option<String> {
     let port = service["spec"]["ports"].as_array()?.iter().find(|port| port["port"] == number)?;
     Some(port["name"].as_str().unwrap_or_default().to_owned())
 }
 
-/// The addresses behind the Service, and where each listens for the port of that name.
+/// The ready addresses in an Endpoints object, each with its target port for the port `name`.
 fn listeners<'a>(endpoints: &'a Value, name: &'a str) -> impl Iterator<Item = (&'a Value, u16)> {
     let subsets = list(endpoints, "subsets").iter().filter_map(move |subset| {
         let port = list(subset, "ports").iter().find(|port| text(port, "name") == name)?;
@@ -132,9 +132,9 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// A Service's port 80 is asked for; its pods listen on 8080.
+    /// The Service's port is 80, and its pods listen on 8080.
     #[test]
-    fn a_services_port_leads_to_where_its_pods_listen() {
+    fn a_service_port_resolves_to_its_target_port() {
         let service = json!({"spec": {"ports": [{"port": 80, "targetPort": 8080}]}});
         let named = json!({"spec": {"ports": [{"name": "web", "port": 80}, {"name": "more", "port": 81}]}});
         assert_eq!(port_name(&service, 80).as_deref(), Some(""));
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pods_own_port_is_the_first_that_is_declared() {
+    fn the_default_pod_port_is_the_first_declared() {
         let pod = json!({"spec": {"containers": [{"name": "a"}, {"name": "b", "ports": [{"containerPort": 9}, {"containerPort": 10}]}]}});
         assert_eq!((first_port(&pod), first_port(&json!({}))), (Some(9), None));
     }

@@ -9,7 +9,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tricorn_meta::json::text;
 
-/// The way to one port of a pod.
+/// The kubelet tunnel to one port of a pod.
 pub(crate) struct Tunnel {
     node: String,
     path: String,
@@ -23,7 +23,7 @@ impl Tunnel {
         (!node.is_empty()).then(|| Self { node: node.to_owned(), path })
     }
 
-    /// Connects to the pod. `None` if its kubelet is down or has no tunnels, as upstream's: the server may still have a route of its own.
+    /// Connects to the pod. Returns `None` if the kubelet is down or, like upstream's, has no tunnels; the caller then connects directly.
     pub(super) fn open<'a>(&'a self, egress: &'a Egress) -> BoxFuture<'a, Result<Option<Box<dyn Stream>>, String>> {
         Box::pin(async move {
             let request = Request::post(&self.path).header(CONNECTION, "Upgrade").header(UPGRADE, "tcp");

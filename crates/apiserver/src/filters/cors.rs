@@ -1,4 +1,4 @@
-//! Cross-origin resource sharing: pages of which origins a browser lets ask.
+//! Cross-origin resource sharing (CORS).
 
 use http::header::{self, HeaderMap, HeaderValue};
 use regex::Regex;
@@ -7,14 +7,14 @@ use std::str::FromStr;
 const ALLOWED_HEADERS: &str =
     "Content-Type, Content-Length, Accept-Encoding, X-CSRF-Token, Authorization, X-Requested-With, If-Modified-Since";
 
-/// Origins whose pages may use the API, as a regular expression.
+/// A regular expression for the origins that may use the API from a browser.
 #[derive(Clone, Debug)]
 pub struct AllowedOrigin(Regex);
 
 impl FromStr for AllowedOrigin {
     type Err = String;
 
-    /// Refuses what does not pin both ends of the host: `example.com` would let in `example.com.evil.net`.
+    /// Rejects an expression that does not anchor both ends of the host: `example.com` would match `example.com.evil.net`.
     fn from_str(text: &str) -> Result<Self, String> {
         let expression = Regex::new(text).map_err(|error| error.to_string())?;
         if !(text.contains('^') || text.contains("//"))
@@ -26,13 +26,13 @@ impl FromStr for AllowedOrigin {
     }
 }
 
-/// The origin of a request, if it is one of these.
+/// Returns the request's `Origin` if it is allowed.
 pub(crate) fn origin(allowed: &[AllowedOrigin], request: &HeaderMap) -> Option<HeaderValue> {
     let is_allowed = |origin: &str| allowed.iter().any(|expression| expression.0.is_match(origin));
     request.get(header::ORIGIN).filter(|origin| origin.to_str().is_ok_and(is_allowed)).cloned()
 }
 
-/// Lets a page of that origin see an answer.
+/// Adds the CORS headers for `origin` to a response.
 pub(crate) fn allow(origin: HeaderValue, response: &mut HeaderMap) {
     response.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     response.append(header::VARY, HeaderValue::from_static("Origin"));

@@ -1,4 +1,4 @@
-//! Acting as somebody else, where one may.
+//! User impersonation through the `Impersonate-*` headers.
 
 use crate::auth::Authorization;
 use crate::auth::authentication::split_service_account_name;
@@ -12,7 +12,7 @@ use tricorn_meta::{Status, UserInfo};
 const GROUP: &str = "impersonate-group";
 const EXTRA_PREFIX: &str = "impersonate-extra-";
 
-/// The user that the request wants to be, if the one it comes from may be that user; `None`: it wants to be nobody else.
+/// Returns the user to impersonate after authorizing each of its attributes, or `None` if the request does not impersonate.
 pub(crate) fn impersonated(authorization: &Authorization, context: &RequestContext) -> Result<Option<Arc<UserInfo>>, Status> {
     let Some(requested) = requested(&context.headers)? else { return Ok(None) };
     let allowed = |group: &str, resource: &str, namespace: &str, subresource: &str, name: &str| {
@@ -58,19 +58,19 @@ fn requested(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
     Ok(Some(UserInfo { name, uid, groups, extra }))
 }
 
-/// What a header says. One that is not understood must not be left out: the request would be made with all that its sender may do.
+/// Decodes a header value. Ignoring an undecodable one would run the request with the sender's full permissions.
 fn text(name: &str, value: &HeaderValue) -> Result<String, Status> {
     String::from_utf8(value.as_bytes().to_vec()).map_err(|_| Status::bad_request(format!("the header {name} is not UTF-8")))
 }
 
-/// Adds the groups that a real login would have brought.
+/// Adds the groups that authenticating as this user would have added.
 fn with_implied_groups(mut user: UserInfo) -> UserInfo {
     if user.groups.is_empty()
         && let Some((namespace, name)) = split_service_account_name(&user.name)
     {
         user.groups = UserInfo::service_account(namespace, name).groups;
     }
-    // Who says that somebody has not logged in wants to see what they may do then.
+    // Impersonating an unauthenticated user must not add `system:authenticated`.
     let is_unknown = user.name == "system:anonymous" || user.in_group("system:unauthenticated");
     let group = if is_unknown { "system:unauthenticated" } else { "system:authenticated" };
     if !user.in_group(group) {
@@ -85,9 +85,8 @@ mod tests {
     use super::*;
     use http::header::HeaderName;
 
-    /// They were left out, and who sent them stayed who they were.
     #[test]
-    fn headers_beyond_ascii_count() {
+    fn non_ascii_headers_are_not_ignored() {
         for name in ["impersonate-user", "impersonate-uid", GROUP, "impersonate-extra-team"] {
             let with = |value: &[u8]| {
                 let mut headers = HeaderMap::from_iter([(HeaderName::from_static("impersonate-user"), HeaderValue::from_static("eve"))]);

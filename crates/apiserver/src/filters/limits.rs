@@ -1,4 +1,4 @@
-//! How many requests are worked on at once, and how many connections are open.
+//! Limits on concurrent requests: API Priority and Fairness, or else fixed max-in-flight limits.
 
 use crate::context::RequestContext;
 use crate::flowcontrol::{FlowClass, FlowController, Seats};
@@ -11,18 +11,18 @@ use tokio::time::Instant;
 use tricorn_authz::SUPERUSERS;
 use tricorn_meta::Status;
 
-/// A client that is turned away may come back after this many seconds.
+/// The `Retry-After` of a 429 response.
 const RETRY_AFTER_SECONDS: u32 = 1;
-/// A list takes a seat for so many objects.
+/// A list takes one seat for this many objects.
 const OBJECTS_PER_SEAT: usize = 100;
-/// A request waits for seats for this part of its time.
+/// A request may wait in a queue for its timeout divided by this.
 const QUEUE_TIMEOUT_DIVISOR: u32 = 4;
-/// Clients are turned away so far apart, unless one would wait for that longer than it is told to stay away.
+/// The spacing of 429 responses. No response is delayed by more than [`RETRY_AFTER_SECONDS`].
 const REJECTION_INTERVAL: Duration = Duration::from_millis(2);
 
-/// How many requests are worked on at once. Beyond it, clients wait or are turned away with 429.
+/// The concurrency limits. Beyond them, requests wait or get 429.
 pub(crate) struct Limits {
-    /// Priority and fairness; without it, the next two count.
+    /// If priority and fairness is off, `mutating` and `reading` apply instead.
     pub flow: Option<Arc<FlowController>>,
     mutating: Arc<Semaphore>,
     reading: Arc<Semaphore>,
@@ -30,7 +30,7 @@ pub(crate) struct Limits {
     rejections: RejectionThrottle,
 }
 
-/// Who asks again as soon as it is turned away would keep the processors busy with its refusals. So they take turns: this is when the next one is.
+/// Spaces out 429 responses, so that clients which retry at once cannot keep the CPUs busy. Holds the time of the next free slot.
 struct RejectionThrottle(Mutex<Instant>);
 
 impl RejectionThrottle {
@@ -46,19 +46,19 @@ impl RejectionThrottle {
     }
 }
 
-/// What a request holds while it is worked on.
+/// A request's share of the concurrency limits, released on drop.
 pub(crate) struct RequestPermit {
     permit: Option<OwnedSemaphorePermit>,
     seats: Option<Seats>,
 }
 
 impl RequestPermit {
-    /// How long the request has waited for it.
+    /// How long the request was queued.
     pub(crate) fn waited(&self) -> Duration {
         self.seats.as_ref().map_or(Duration::ZERO, Seats::waited)
     }
 
-    /// What of it is held while the answer is sent, if anything. A watch has seats only to begin.
+    /// The part of the permit that is held while the response is sent, if any. A watch needs seats only to start.
     pub(crate) fn for_response(mut self, is_long_running: bool) -> Option<Self> {
         self.seats.take_if(|seats| is_long_running || seats.is_exempt());
         (self.permit.is_some() || self.seats.is_some()).then_some(self)
@@ -77,12 +77,12 @@ impl Limits {
         }
     }
 
-    /// The FlowSchema of a request; none where priority and fairness is off, and for streams to containers.
+    /// The request's FlowSchema. `None` if priority and fairness is off, and for exec, attach, logs and proxies.
     pub(crate) fn classify(&self, RequestContext { user, info, .. }: &RequestContext) -> Option<Arc<FlowClass>> {
         self.flow.as_ref().filter(|_| info.verb == "watch" || !info.is_long_running())?.classify(user, info)
     }
 
-    /// A place for a request of that class, which may take `timeout` in all.
+    /// Waits for a permit, or fails with 429. `timeout` is that of the whole request.
     pub(crate) async fn enter(
         &self,
         storage: &Storage,
@@ -118,7 +118,7 @@ impl Limits {
     }
 }
 
-/// How many seats a request would take.
+/// Estimates the seats that a request needs.
 fn width(storage: &Storage, RequestContext { info, query, .. }: &RequestContext) -> usize {
     if info.verb != "list" || !info.selected_name.is_empty() {
         return 1;
@@ -135,7 +135,7 @@ mod tests {
     use crate::testing::TestApi;
 
     #[tokio::test]
-    async fn a_list_is_as_wide_as_it_may_be_long() {
+    async fn a_list_takes_seats_by_its_possible_length() {
         let (api, maps) = (TestApi::start().await, "/api/v1/namespaces/default/configmaps");
         for number in 0..=2 * OBJECTS_PER_SEAT {
             api.create(maps, &serde_json::json!({"metadata": {"name": format!("a{number}")}})).await;
@@ -153,23 +153,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_watch_has_its_place_until_it_ends() {
+    async fn a_watch_holds_its_permit_until_it_ends() {
         let api = TestApi::with(|config| config.max_long_running_requests = 1).await;
         api.allow_eve(&serde_json::json!([{"verbs": ["watch"], "apiGroups": [""], "resources": ["namespaces"]}]));
         let watch = || http::Request::get("/api/v1/namespaces?watch=1");
         let first = api.as_eve(watch(), "").await;
         assert_eq!(first.status(), 200);
         assert_eq!(api.as_eve(watch(), "").await.status(), 429);
-        assert_eq!(api.request(watch(), "").await.status(), 200, "superusers need no place");
+        assert_eq!(api.request(watch(), "").await.status(), 200, "superusers are exempt");
         drop(first);
         assert_eq!(api.as_eve(watch(), "").await.status(), 200);
         api.stop().await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn refusals_take_turns_for_a_second_at_most() {
+    async fn rejections_are_spaced_by_a_second_at_most() {
         let rejections = RejectionThrottle(Mutex::new(Instant::now()));
-        // What has been waited is not held against those who come after a rest.
+        // The second round shows that the backlog does not outlast a quiet period.
         for _ in 0..2 {
             let began = Instant::now();
             let waited = |max_wait| {

@@ -1,11 +1,11 @@
-//! How long a request may take.
+//! The timeout of a request.
 
 use crate::http::{Query, RequestInfo};
 use std::time::Duration;
 use tricorn_meta::Status;
 use tricorn_meta::time::parse_duration;
 
-/// How long a request may take: no longer than its client says that it waits, nor than `most`. `None`: as long as it likes.
+/// Returns the `timeout` query parameter, capped at `max`. Long-running requests have no timeout.
 pub(crate) fn request_timeout(info: &RequestInfo, query: &Query, max: Duration) -> Result<Option<Duration>, Status> {
     if info.is_long_running() {
         return Ok(None);
@@ -22,8 +22,8 @@ mod tests {
     use http::Method;
 
     #[test]
-    fn a_request_takes_no_longer_than_its_client_waits() {
-        const MOST: Duration = Duration::from_secs(60);
+    fn the_timeout_parameter_is_parsed_and_capped() {
+        const MAX: Duration = Duration::from_secs(60);
         let millis = |millis: u64| Ok(Some(Duration::from_millis(millis)));
         let refused = |why: &str| Err(format!("invalid timeout specified in the request URL - time: {why}"));
         for (url, expected) in [
@@ -41,7 +41,7 @@ mod tests {
         ] {
             let (path, query) = url.split_once('?').unwrap_or((url, ""));
             let query = Query::parse(query);
-            let found = request_timeout(&RequestInfo::parse(&Method::GET, path, &query), &query, MOST);
+            let found = request_timeout(&RequestInfo::parse(&Method::GET, path, &query), &query, MAX);
             assert_eq!(found.map_err(|err| err.message().to_owned()), expected, "{url}");
         }
     }

@@ -18,7 +18,7 @@ pub(crate) fn append(warnings: Vec<String>, headers: &mut HeaderMap) {
     }
 }
 
-/// `299 - "text"`, with what a header cannot carry taken out, and cut to `most` bytes.
+/// Formats `299 - "text"` without control characters, truncated to `max` bytes.
 fn warning(text: &str, max: usize) -> Option<HeaderValue> {
     let mut clean = String::with_capacity(text.len() + 8);
     for letter in text.chars().filter(|letter| !letter.is_control()) {

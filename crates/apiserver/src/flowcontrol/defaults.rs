@@ -1,4 +1,4 @@
-//! Priority levels and flow schemas that every cluster begins with: upstream's mandatory and suggested ones.
+//! Upstream's mandatory and suggested FlowSchemas and PriorityLevelConfigurations.
 
 use super::{GROUP, MANDATORY};
 use serde_json::{Value, json};
@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 /// While this annotation is `true`, the server keeps the object's spec at its default.
 const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
 
-/// Everything of flow control, levels before the schemas that name them.
+/// All default objects. Priority levels come before the schemas that refer to them.
 pub(crate) fn all() -> Vec<Value> {
     levels().into_iter().chain(schemas()).collect()
 }
 
-/// Whether the spec follows the server's. Where nothing is said, it does as long as nobody has changed it.
+/// Whether the spec is kept at its default. Without the annotation, it is until its first change.
 fn auto_updates(object: &Value) -> bool {
     match object["metadata"]["annotations"][AUTO_UPDATE].as_str() {
         Some(annotation) => annotation == "true",
@@ -19,7 +19,7 @@ fn auto_updates(object: &Value) -> bool {
     }
 }
 
-/// What brings the spec of an object that is there up to date, and says whether it is kept so; `None` where nothing is to be done.
+/// Returns `existing` with its annotation, and if applicable its spec, reconciled. Returns `None` if nothing changes.
 pub(crate) fn update(existing: &Value, wanted: &Value) -> Option<Value> {
     let name = wanted["metadata"]["name"].as_str().unwrap_or_default();
     let auto_updates = auto_updates(existing) || MANDATORY.contains(&name);
@@ -27,7 +27,7 @@ pub(crate) fn update(existing: &Value, wanted: &Value) -> Option<Value> {
     next["metadata"]["annotations"][AUTO_UPDATE] = auto_updates.to_string().into();
     if auto_updates {
         next["spec"] = wanted["spec"].clone();
-        // How much the exempt level may lend is for administrators to say.
+        // Administrators may configure the exempt level's shares and lending.
         if let Some(shares) = existing["spec"].get("exempt").filter(|_| name == "exempt") {
             next["spec"]["exempt"] = shares.clone();
         }
@@ -35,13 +35,13 @@ pub(crate) fn update(existing: &Value, wanted: &Value) -> Option<Value> {
     (next != *existing).then_some(next)
 }
 
-/// Whether an object that is there followed the server's spec, and the server has none for it any more.
+/// Whether a stored object is marked as auto-updated but is not one of the defaults.
 pub(crate) fn is_obsolete(existing: &Value) -> bool {
     let same = |wanted: &Value| wanted["kind"] == existing["kind"] && wanted["metadata"]["name"] == existing["metadata"]["name"];
     existing["metadata"]["annotations"][AUTO_UPDATE] == "true" && !all().iter().any(same)
 }
 
-/// Whether the object is one of those here.
+/// Whether the object belongs to the flow control API group.
 pub(crate) fn is_flow_control_object(wanted: &Value) -> bool {
     wanted["apiVersion"].as_str().is_some_and(|version| version.starts_with(GROUP))
 }
@@ -62,7 +62,7 @@ fn levels() -> Vec<Value> {
         object("PriorityLevelConfiguration", "exempt", exempt),
         object("PriorityLevelConfiguration", "catch-all", limited(5, 0, json!({"type": "Reject"}))),
     ];
-    // Name, shares, what of them may be lent (in percent), queues, and in how many of these one flow may wait.
+    // Name, shares, lendable percent, queues, hand size.
     for (name, shares, lendable, queues, hand) in [
         ("system", 30, 33, 64, 6),
         ("node-high", 40, 25, 64, 6),
@@ -85,12 +85,12 @@ fn user(name: &str) -> Value {
     json!({"kind": "User", "user": {"name": name}})
 }
 
-/// An account of `kube-system`.
+/// A service account in `kube-system`.
 fn account(name: &str) -> Value {
     json!({"kind": "ServiceAccount", "serviceAccount": {"name": name, "namespace": "kube-system"}})
 }
 
-/// Requests for these resources in all namespaces, and for those outside of namespaces where `cluster` says so.
+/// A rule for these resources in all namespaces, and at cluster scope if `cluster` is set.
 fn resources(verbs: &[&str], groups: &[&str], plurals: &[&str], cluster: bool) -> Value {
     let mut rule = json!({"verbs": verbs, "apiGroups": groups, "resources": plurals, "namespaces": ["*"]});
     if cluster {
@@ -99,7 +99,7 @@ fn resources(verbs: &[&str], groups: &[&str], plurals: &[&str], cluster: bool) -
     rule
 }
 
-/// One rule of a schema. Without resources it is about everything.
+/// A FlowSchema rule. With no resource rules it matches every request of the subjects.
 fn rule(subjects: Vec<Value>, of: Vec<Value>) -> Value {
     if of.is_empty() {
         return json!({
@@ -114,10 +114,10 @@ fn rule(subjects: Vec<Value>, of: Vec<Value>) -> Value {
 fn schemas() -> Vec<Value> {
     const MANAGER: &str = "system:kube-controller-manager";
     const SCHEDULER: &str = "system:kube-scheduler";
-    let everybody = || vec![group("system:unauthenticated"), group("system:authenticated")];
+    let all_users = || vec![group("system:unauthenticated"), group("system:authenticated")];
     let leases = resources(&["get", "create", "update"], &["coordination.k8s.io"], &["leases"], false);
     let probes = json!({
-        "subjects": everybody(),
+        "subjects": all_users(),
         "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"]}],
     });
     let leaders = rule(vec![user(MANAGER), user(SCHEDULER), account("*")], vec![leases]);
@@ -126,7 +126,7 @@ fn schemas() -> Vec<Value> {
         vec![resources(&["*"], &[""], &["nodes", "nodes/status"], true), resources(&["*"], &["coordination.k8s.io"], &["leases"], false)],
     );
     let (by_user, by_namespace) = (Some("ByUser"), Some("ByNamespace"));
-    // Name, level, precedence, what tells flows apart, and who asks for what.
+    // Name, priority level, precedence, distinguisher, rule.
     [
         ("exempt", "exempt", 1, None, rule(vec![group("system:masters")], vec![])),
         ("probes", "exempt", 2, None, probes),
@@ -137,8 +137,8 @@ fn schemas() -> Vec<Value> {
         ("kube-scheduler", "workload-high", 800, by_namespace, rule(vec![user(SCHEDULER)], vec![])),
         ("kube-system-service-accounts", "workload-high", 900, by_namespace, rule(vec![account("*")], vec![])),
         ("service-accounts", "workload-low", 9000, by_user, rule(vec![group("system:serviceaccounts")], vec![])),
-        ("global-default", "global-default", 9900, by_user, rule(everybody(), vec![])),
-        ("catch-all", "catch-all", 10000, by_user, rule(everybody(), vec![])),
+        ("global-default", "global-default", 9900, by_user, rule(all_users(), vec![])),
+        ("catch-all", "catch-all", 10000, by_user, rule(all_users(), vec![])),
     ]
     .into_iter()
     .map(|(name, level, precedence, distinguisher, rule)| {
@@ -159,7 +159,7 @@ mod tests {
     use tricorn_schema::{defaults, kinds};
 
     #[test]
-    fn what_every_cluster_begins_with_is_valid_and_says_all_by_itself() {
+    fn the_defaults_are_valid_and_fully_defaulted() {
         let mut levels = BTreeSet::new();
         for object in all() {
             let (kind, name) = (object["kind"].as_str().unwrap(), object["metadata"]["name"].as_str().unwrap());
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_follows_is_brought_up_to_date() {
+    fn only_auto_updated_specs_are_reset() {
         let all = all();
         let named = |name: &str| all.iter().find(|object| object["metadata"]["name"] == name).unwrap();
         let changed = |name: &str, metadata: Value| {
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_followed_and_is_no_more_is_obsolete() {
+    fn auto_updated_objects_that_are_not_defaults_are_obsolete() {
         let old = |name: &str, value: &str| json!({"kind": "FlowSchema", "metadata": {"name": name, "annotations": {AUTO_UPDATE: value}}});
         for (object, expected) in [(old("gone", "true"), true), (old("gone", "false"), false), (old("probes", "true"), false)] {
             assert_eq!(is_obsolete(&object), expected, "{object}");

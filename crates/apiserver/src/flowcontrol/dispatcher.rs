@@ -1,21 +1,21 @@
-//! Who is worked on, and who waits. No I/O and no clock: how long a request took is told by who leaves.
+//! Decides which requests run and which wait. It has no I/O and no clock: the caller reports each request's duration.
 //!
-//! Inside a level, queues take turns by start-time fair queuing (Goyal, Vin and Cheng, 1996), over seats times seconds. Between levels, seats are lent
-//! at the moment at which they are wanted, where kube-apiserver adjusts limits every ten seconds. A level never waits for what it has lent: until the
-//! borrower is done, that seat is taken twice.
+//! Within a level, queues take turns by start-time fair queuing (Goyal, Vin and Cheng, 1996), measured in seat-seconds. Levels lend seats
+//! to each other on demand, whereas kube-apiserver adjusts limits every ten seconds. A lender never waits for a lent seat: until the
+//! borrower finishes, that seat is used twice.
 
 use super::priority_level::LevelConfig;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A request is taken to last so long until it has ended.
+/// The duration assumed for a request until it finishes.
 const ESTIMATED_DURATION: Duration = Duration::from_millis(3);
 
 /// Seats times microseconds.
 type Work = u128;
 
-/// A request that has come and not left. It is to be handed back to [`Seating::leave`] once.
+/// A queued or executing request. It must be passed to [`Dispatcher::leave`] exactly once.
 #[derive(Debug)]
 pub(super) struct Ticket {
     level: Arc<str>,
@@ -24,10 +24,10 @@ pub(super) struct Ticket {
     pub seats: usize,
 }
 
-/// Why a request is turned away, as the metrics say it.
+/// The `reason` label of a rejection.
 pub(super) type RejectReason = &'static str;
 
-/// All priority levels. `W` is what a request that waits is woken by.
+/// The state of all priority levels. `W` wakes a queued request.
 pub(super) struct Dispatcher<W> {
     levels: BTreeMap<Arc<str>, PriorityLevel<W>>,
     tickets: u64,
@@ -36,22 +36,22 @@ pub(super) struct Dispatcher<W> {
 /// One priority level.
 pub(super) struct PriorityLevel<W> {
     pub limit: LevelConfig,
-    /// It is no longer configured, and goes when its last request has.
+    /// The level is no longer configured, and is removed after its last request.
     pub is_quiescing: bool,
-    /// Seats that its requests have.
+    /// The seats in use.
     pub taken: usize,
     pub waiting: usize,
-    /// Those that have requests, by their numbers. A level that does not queue keeps its account in the first.
+    /// The non-empty queues, by index. A level without queuing counts its requests in queue 0.
     pub queues: BTreeMap<usize, FairQueue<W>>,
-    /// The virtual time: where the request began that was seated last.
+    /// The virtual time: the start tag of the last dispatched request.
     now: Work,
 }
 
-/// The requests of the flows that have chosen one queue.
+/// One queue of a level.
 pub(super) struct FairQueue<W> {
     pub waiting: VecDeque<Queued<W>>,
     pub executing: usize,
-    /// Where its next request begins.
+    /// The start tag of its next request.
     next: Work,
 }
 
@@ -76,7 +76,7 @@ impl<W> Dispatcher<W> {
         self.levels.iter().map(|(name, level)| (&**name, level))
     }
 
-    /// Goes by these limits from now on. Answers who has got seats by that.
+    /// Replaces the levels' limits. Returns the requests that this dispatches.
     pub(super) fn configure(&mut self, limits: &BTreeMap<Arc<str>, LevelConfig>) -> Vec<W> {
         for (name, limit) in limits {
             let new = || PriorityLevel { limit: *limit, is_quiescing: false, taken: 0, waiting: 0, queues: BTreeMap::new(), now: 0 };
@@ -89,7 +89,7 @@ impl<W> Dispatcher<W> {
         self.dispatch_waiting()
     }
 
-    /// A request of a flow wants so many seats. With its ticket comes `true` if it has them; else it has been queued with what `wake` makes.
+    /// Admits a request of `flow`. The flag is `true` if it was dispatched at once. Otherwise it is queued with the waker from `wake`.
     pub(super) fn arrive(
         &mut self,
         name: &Arc<str>,
@@ -110,7 +110,7 @@ impl<W> Dispatcher<W> {
         }
         self.tickets += 1;
         let chosen = level.queues.entry(queue).or_insert_with(|| FairQueue { waiting: VecDeque::new(), executing: 0, next: 0 });
-        // Nobody saves up turns by asking for none.
+        // An idle queue accumulates no credit.
         if chosen.waiting.is_empty() {
             chosen.next = chosen.next.max(level.now);
         }
@@ -123,7 +123,7 @@ impl<W> Dispatcher<W> {
         Ok((Ticket { level: name.clone(), queue, number: self.tickets, seats }, is_dispatched))
     }
 
-    /// A request has ended after it had its seats for so long, or waits no more. Answers who has got seats by that.
+    /// Removes a request that ran for `took` or gave up waiting. Returns the requests that this dispatches.
     pub(super) fn leave(&mut self, ticket: &Ticket, took: Duration) -> Vec<W> {
         if let Some(level) = self.levels.get_mut(&ticket.level) {
             level.leave(ticket, took);
@@ -141,7 +141,7 @@ impl<W> Dispatcher<W> {
         idle.saturating_sub(limited().map(PriorityLevel::borrowed).sum())
     }
 
-    /// Seats all for whom there is room. Of those who borrow, the level goes first that has borrowed least for its size.
+    /// Dispatches every queued request that fits. Among borrowers, the level that has borrowed least relative to its size goes first.
     pub(super) fn dispatch_waiting(&mut self) -> Vec<W> {
         let mut dispatched = Vec::new();
         while self.levels.values().any(|level| level.waiting > 0) {
@@ -162,13 +162,13 @@ impl<W> PriorityLevel<W> {
         self.taken.saturating_sub(self.limit.nominal)
     }
 
-    /// A level always works on one request, however few seats it has.
+    /// Whether a request for `seats` fits. An idle level always accepts one request, however few seats it has.
     fn has_capacity(&self, seats: usize, spare: usize) -> bool {
         let LevelConfig { is_exempt, nominal, lendable, borrowable, .. } = self.limit;
         let borrowed = (self.taken + seats).saturating_sub(nominal);
-        // Its own idle seats are among the spare ones, and it is about to take them.
-        let of_others = spare.saturating_sub(nominal.saturating_sub(self.taken).min(lendable));
-        is_exempt || self.taken == 0 || (borrowed <= borrowable && borrowed - self.borrowed() <= of_others)
+        // `spare` includes this level's own idle seats, which are not borrowed.
+        let lent_by_others = spare.saturating_sub(nominal.saturating_sub(self.taken).min(lendable));
+        is_exempt || self.taken == 0 || (borrowed <= borrowable && borrowed - self.borrowed() <= lent_by_others)
     }
 
     /// The least busy queue of a flow's hand.
@@ -177,7 +177,7 @@ impl<W> PriorityLevel<W> {
         self.limit.queuing.and_then(|queuing| queuing.hand(flow).into_iter().min_by_key(busy)).unwrap_or(0)
     }
 
-    /// The queue whose turn it is, if there is room for its first request. Nobody goes before that one, or a wide one would wait for ever.
+    /// The queue whose turn it is, if its first request fits. No other request may overtake that one, or a wide request would starve.
     fn next_in_turn(&self, spare: usize) -> Option<usize> {
         let firsts = self.queues.iter().filter_map(|(number, queue)| Some((queue.next, queue.waiting.front()?, *number)));
         let (_, first, number) = firsts.min_by_key(|(begins, first, _)| (*begins, first.number))?;

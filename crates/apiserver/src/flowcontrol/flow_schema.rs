@@ -1,4 +1,4 @@
-//! FlowSchemas: which priority level a request is of, and which flow. No I/O.
+//! FlowSchemas: matching a request to a priority level and a flow. No I/O.
 
 use crate::auth::authentication::split_service_account_name;
 use crate::http::RequestInfo;
@@ -76,7 +76,7 @@ impl Spec {
         self.rules.iter().any(|rule| rule.subjects.iter().any(|subject| subject.is(user)) && matches_request(rule))
     }
 
-    /// A number for the flow that a request of the schema `name` is of.
+    /// The hash that identifies the request's flow within the schema `name`.
     pub(super) fn flow(&self, name: &str, user: &UserInfo, info: &RequestInfo) -> u64 {
         let distinguisher = match self.distinguisher_method {
             Distinguisher::ByUser => user.name.as_str(),
@@ -115,7 +115,7 @@ impl ResourceRule {
 }
 
 impl PathRule {
-    /// A path stands for all below it, with or without `/*` at its end.
+    /// A path also matches everything below it, with or without a trailing `/*`.
     fn matches(&self, info: &RequestInfo) -> bool {
         let is_below = |entry: &str| info.path.strip_prefix(entry.trim_end_matches(['*', '/'])).is_some_and(|rest| rest.starts_with('/'));
         names(&self.verbs, &info.verb) && (names(&self.paths, &info.path) || self.paths.iter().any(|entry| is_below(entry)))

@@ -1,4 +1,4 @@
-//! What flow control counts, with kube-apiserver's names and labels.
+//! Flow control metrics, with kube-apiserver's names and labels.
 
 use super::dispatcher::RejectReason;
 use super::priority_level::LevelConfig;
@@ -61,7 +61,7 @@ impl Metrics {
         }
     }
 
-    /// A request is turned away, perhaps after it has waited.
+    /// Counts a rejected request and the time that it waited.
     pub(super) fn reject(&self, series: &Series, reason: RejectReason, waited: Duration) {
         self.rejected.get_or_create(&with(&series.labels, "reason", reason)).inc();
         self.waits.get_or_create(&with(&series.labels, "execute", "false")).observe(waited.as_secs_f64());
@@ -69,12 +69,12 @@ impl Metrics {
 
     pub(super) fn register<'a>(&self, all: &mut Registry, levels: impl Iterator<Item = (&'a str, LevelConfig)>) {
         let all = all.sub_registry_with_prefix("apiserver_flowcontrol");
-        all.register("dispatched_requests", "Requests that have got their seats", self.dispatched.clone());
-        all.register("rejected_requests", "Requests that have not", self.rejected.clone());
-        all.register("current_inqueue_requests", "Requests that wait for seats", self.waiting.clone());
-        all.register("current_executing_requests", "Requests that have seats", self.executing.clone());
-        all.register("current_executing_seats", "The seats that they have", self.seats.clone());
-        all.register("request_wait_duration_seconds", "Time in a queue", self.waits.clone());
+        all.register("dispatched_requests", "Requests dispatched", self.dispatched.clone());
+        all.register("rejected_requests", "Requests rejected", self.rejected.clone());
+        all.register("current_inqueue_requests", "Requests waiting in a queue", self.waiting.clone());
+        all.register("current_executing_requests", "Requests executing", self.executing.clone());
+        all.register("current_executing_seats", "Seats held by executing requests", self.seats.clone());
+        all.register("request_wait_duration_seconds", "Time that requests waited in a queue", self.waits.clone());
         let [nominal, lower, upper] = [(); 3].map(|()| Family::<Labels, Gauge>::default());
         for (name, limit) in levels {
             let labels = vec![("priority_level", name.to_owned())];
@@ -83,8 +83,8 @@ impl Metrics {
                 family.get_or_create(&labels).set(seats.try_into().unwrap_or(i64::MAX));
             }
         }
-        all.register("nominal_limit_seats", "Seats that are a priority level's own", nominal);
-        all.register("lower_limit_seats", "Those that it does not lend", lower);
-        all.register("upper_limit_seats", "Its own with all that it may borrow", upper);
+        all.register("nominal_limit_seats", "Nominal seats of each priority level", nominal);
+        all.register("lower_limit_seats", "Seats that a priority level never lends", lower);
+        all.register("upper_limit_seats", "Seats that a priority level can use with borrowing", upper);
     }
 }

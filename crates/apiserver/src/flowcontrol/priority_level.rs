@@ -1,33 +1,33 @@
-//! PriorityLevelConfigurations: how a server's seats are divided. No I/O.
+//! PriorityLevelConfigurations: how a server's seats are divided among levels. No I/O.
 
 use serde_json::Value;
 use tricorn_meta::json::int;
 
-/// No request takes more seats than this.
+/// The most seats that one request can take.
 const MAX_SEATS_PER_REQUEST: usize = 10;
 
-/// What a priority level is entitled to.
+/// The limits of a priority level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct LevelConfig {
-    /// Its requests wait for nothing.
+    /// Its requests never wait.
     pub is_exempt: bool,
-    /// Seats that are its own.
+    /// The seats that it owns.
     pub nominal: usize,
-    /// How many of them others may use while it does not.
+    /// How many of those other levels may borrow while they are idle.
     pub lendable: usize,
-    /// How many of others' it may use.
+    /// How many seats it may borrow.
     pub borrowable: usize,
-    /// `None`: who finds no seat is turned away.
+    /// `None` if a request that finds no free seat is rejected.
     pub queuing: Option<Queuing>,
 }
 
-/// Where requests wait.
+/// The queuing configuration of a level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Queuing {
     pub queues: usize,
-    /// Among how many of them one flow chooses.
+    /// How many of the queues one flow can use.
     pub hand_size: usize,
-    /// Requests that wait in one.
+    /// The length limit of each queue.
     pub length: usize,
 }
 
@@ -35,19 +35,19 @@ fn number(value: &Value, path: &str) -> Option<usize> {
     int(value, path).and_then(|number| usize::try_from(number).ok())
 }
 
-/// The part of a spec that its type says is there.
+/// The `exempt` or `limited` section of a spec, according to its type.
 fn type_config(spec: &Value) -> &Value {
     &spec[if spec["type"] == "Exempt" { "exempt" } else { "limited" }]
 }
 
-/// The part of all seats that a level with this spec asks for.
+/// The level's `nominalConcurrencyShares`.
 pub(super) fn shares(spec: &Value) -> usize {
     number(type_config(spec), "nominalConcurrencyShares").unwrap_or(0)
 }
 
 impl LevelConfig {
-    /// Of a level with this spec on a server with so many seats, where all levels together have `all_shares`. The formulas are those of the API's
-    /// documentation.
+    /// Computes a level's limits on a server with `seats` seats, by the formulas in the API's documentation. `all_shares` is the sum over
+    /// all levels.
     pub(super) fn new(spec: &Value, seats: usize, all_shares: usize) -> Self {
         let nominal = seats.saturating_mul(shares(spec)).div_ceil(all_shares.max(1));
         let percent = |field| number(type_config(spec), field).map(|percent| nominal.saturating_mul(percent).saturating_add(50) / 100);
@@ -63,7 +63,8 @@ impl LevelConfig {
         }
     }
 
-    /// Seats that one request takes at most: so few that a flow cannot fill the level with one request in each of its queues.
+    /// The most seats that one request may take in this level. It is low enough that a flow cannot fill the level with one request per
+    /// queue.
     pub(super) fn max_seats(&self) -> usize {
         let hand_size = self.queuing.map_or(1, |queuing| queuing.hand_size);
         (self.nominal.saturating_mul(15).div_ceil(100)).min(self.nominal / hand_size).clamp(1, MAX_SEATS_PER_REQUEST)
@@ -71,12 +72,12 @@ impl LevelConfig {
 }
 
 impl Queuing {
-    /// The queues of a flow, all different: shuffle sharding. Two flows seldom have all the same, so that one which fills its own leaves the other
-    /// some.
+    /// Deals a flow its distinct queues by shuffle sharding. Two flows rarely get the same hand, so one that fills its queues leaves the
+    /// other some.
     pub(super) fn hand(&self, mut flow: u64) -> Vec<usize> {
         let mut hand: Vec<usize> = Vec::with_capacity(self.hand_size.min(self.queues));
         for left in (1..=self.queues as u64).rev().take(self.hand_size) {
-            // The how-manieth of those that are left becomes the number that it has among all.
+            // Pick an index among the remaining queues, then skip the dealt ones to get the queue's number.
             let mut queue = (flow % left) as usize;
             flow /= left;
             let mut position = 0;

@@ -12,7 +12,7 @@ fn user(name: &str, groups: &[&str]) -> UserInfo {
 }
 
 #[test]
-fn requests_are_sorted_by_the_schemas_that_every_cluster_has() {
+fn the_default_flow_schemas_classify_requests() {
     let flow = FlowController::new(600);
     let (node, account) = (user("system:node:w1", &["system:nodes"]), UserInfo::service_account);
     let lease = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/a";
@@ -38,7 +38,7 @@ fn requests_are_sorted_by_the_schemas_that_every_cluster_has() {
     }
 }
 
-/// One seat for everybody but superusers, and one place in each queue.
+/// A server with one seat for all but superusers, and queues of length one.
 async fn narrow() -> TestApi {
     let api = TestApi::start().await;
     let everything = json!([{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "clusterScope": true, "namespaces": ["*"]}]);
@@ -57,12 +57,13 @@ async fn narrow() -> TestApi {
 
 fn metric_value(api: &TestApi, name: &str, word: &str) -> u64 {
     let text = api.server.render_metrics().unwrap();
-    let is_it = |line: &&str| line.starts_with(&format!("apiserver_flowcontrol_{name}")) && line.contains("narrow") && line.contains(word);
-    text.lines().find(is_it).map_or(0, |line| line.rsplit(' ').next().unwrap().parse().unwrap())
+    let is_match =
+        |line: &&str| line.starts_with(&format!("apiserver_flowcontrol_{name}")) && line.contains("narrow") && line.contains(word);
+    text.lines().find(is_match).map_or(0, |line| line.rsplit(' ').next().unwrap().parse().unwrap())
 }
 
 #[tokio::test]
-async fn who_finds_no_seat_waits_in_a_queue_of_their_own_while_that_has_room() {
+async fn each_user_queues_separately_until_the_queue_is_full() {
     let api = narrow().await;
     let list = |query: &str| Request::get(format!("/api/v1/namespaces?{query}"));
     let endless = Body::from_stream(futures::stream::pending::<std::io::Result<&'static str>>());
@@ -83,14 +84,14 @@ async fn who_finds_no_seat_waits_in_a_queue_of_their_own_while_that_has_room() {
     assert_eq!(api.request(list(""), "").await.status(), 200, "superusers are exempt");
 
     drop(slow);
-    assert_eq!(within(other).await.status(), 403, "who has had less goes first");
+    assert_eq!(within(other).await.status(), 403, "the flow that has had less service goes first");
     assert_eq!(within(second).await.status(), 200);
     assert_eq!(["current_inqueue", "current_executing_seats", "dispatched"].map(|name| metric_value(&api, name, "")), [0, 0, 3]);
     api.stop().await;
 }
 
 #[tokio::test]
-async fn a_watch_needs_a_seat_only_to_begin() {
+async fn a_watch_needs_a_seat_only_to_start() {
     let api = narrow().await;
     let watch = api.as_eve(Request::get("/api/v1/namespaces?watch=1"), "").await;
     assert_eq!(

@@ -1,11 +1,11 @@
-//! From one served version of a built-in kind to another. Most differ in nothing but their name.
+//! Conversion between the versions of built-in kinds. Most versions differ only in `apiVersion`.
 
 use serde_json::{Map, Value, json};
 use tricorn_meta::gvk;
 use tricorn_meta::json::{get, list, remove, set};
 use tricorn_schema::{catalog, mismatch, prune};
 
-/// Turns the object into `group`/`version`.
+/// Converts the object to `group`/`version` in place.
 pub(crate) fn convert(value: &mut Value, group: &str, version: &str) {
     let from = value["apiVersion"].as_str().unwrap_or_default().to_owned();
     match (from.as_str(), group, version) {
@@ -46,7 +46,7 @@ fn rename_all(value: &mut Value, to_core: bool) {
 const CPU_TARGET: &str = "targetCPUUtilizationPercentage";
 const CPU_CURRENT: &str = "currentCPUUtilizationPercentage";
 
-/// The annotations in which version 1 keeps what it has no fields for, and the fields of version 2.
+/// The annotations in which HorizontalPodAutoscaler v1 carries fields that only v2 has, and the paths of those fields.
 const ROUND_TRIP_ANNOTATIONS: [(&str, &str); 4] = [
     ("autoscaling.alpha.kubernetes.io/metrics", "spec.metrics"),
     ("autoscaling.alpha.kubernetes.io/behavior", "spec.behavior"),
@@ -54,7 +54,7 @@ const ROUND_TRIP_ANNOTATIONS: [(&str, &str); 4] = [
     ("autoscaling.alpha.kubernetes.io/conditions", "status.conditions"),
 ];
 
-/// Where version 2 has the fields of a metric, and what annotations call them. `*` is `target` in what is wanted, `current` in what is measured.
+/// A metric's field paths in v2 and their names in the v1 annotations. `*` stands for `target` in the spec and `current` in the status.
 const METRIC: [(&str, &str); 8] = [
     ("name", "name"),
     ("container", "container"),
@@ -89,7 +89,7 @@ fn autoscaler_to_v1(value: &mut Value) {
 
 fn autoscaler_to_v2(value: &mut Value) {
     let cpu = |side: &str, amounts: Value| json!({"type": "Resource", "resource": {"name": "cpu", side: amounts}});
-    // Its annotation, if there is one, says more.
+    // The annotation, if present, is more complete and overwrites this below.
     if let Some(share) = remove(value, &format!("status.{CPU_CURRENT}")) {
         set(value, "status.currentMetrics", json!([cpu("current", json!({"averageUtilization": share}))]));
     }
@@ -108,7 +108,7 @@ fn autoscaler_to_v2(value: &mut Value) {
     }
 }
 
-/// The share of the CPU that a metric is about, for which version 1 has fields.
+/// The utilization in a CPU resource metric, the only metric that v1 has fields for.
 fn cpu_utilization(metric: &Value, side: &str) -> Option<Value> {
     let resource = metric.get("resource").filter(|resource| metric["type"] == "Resource" && resource["name"] == "cpu")?;
     resource[side].get("averageUtilization").cloned()
@@ -127,8 +127,8 @@ fn put_annotations(value: &mut Value, annotations: Map<String, Value>) {
     }
 }
 
-/// What an annotation says of a field of version 2. Anybody may have written it, and what is not of the field's type would make the object
-/// unreadable: it is left out.
+/// Parses an annotation into its v2 field. Users can write any annotation, and a value of the wrong type would make the object undecodable,
+/// so it is dropped.
 fn read(field: &str, text: &str) -> Option<Value> {
     let mut content = convert_field(field, tricorn_meta::json::parse(text.as_bytes()).ok()?, false);
     let autoscaler = catalog().resource("autoscaling", "v2", "horizontalpodautoscalers")?.schema()?;
@@ -137,7 +137,7 @@ fn read(field: &str, text: &str) -> Option<Value> {
     (!content.is_null() && mismatch(node, &content).is_none()).then_some(content)
 }
 
-/// The contents of a field of version 2 as its annotation has them, or the other way round.
+/// Converts a field's value between its v2 form and its annotation form.
 fn convert_field(field: &str, content: Value, to_v1: bool) -> Value {
     match (field, content) {
         ("spec.metrics", Value::Array(metrics)) => metrics.iter().map(|one| metric(one, "target", to_v1)).collect(),
@@ -163,7 +163,7 @@ fn metric(metric: &Value, side: &str, to_v1: bool) -> Value {
                 set(&mut other, &to, value.clone());
             }
         }
-        // Version 1 does not say of which type a target is: it is of that of its amount.
+        // v1 has no target type. It follows from which amount is set.
         let types = [("averageUtilization", "Utilization"), ("averageValue", "AverageValue"), ("value", "Value")];
         if let Some((_, kind)) = types.iter().find(|(amount, _)| !to_v1 && other["target"].get(amount).is_some()) {
             set(&mut other, "target.type", *kind);
@@ -173,7 +173,7 @@ fn metric(metric: &Value, side: &str, to_v1: bool) -> Value {
     made.into()
 }
 
-/// Changes the first letter of every field's name: upstream writes behavior with the names that its code has, which are capitalized.
+/// Changes the first letter of every field name. Upstream serializes `behavior` with its capitalized Go field names.
 fn map_initials(value: Value, change: fn(&char) -> char) -> Value {
     match value {
         Value::Object(fields) => {
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_keeps_its_contents_under_other_names() {
+    fn events_round_trip_between_groups() {
         let core = json!({"apiVersion": "v1", "kind": "Event", "metadata": {}, "involvedObject": {"name": "a"}, "message": "m",
             "source": {}, "reportingComponent": "", "reportingInstance": ""});
         let mut new = core.clone();
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn an_autoscaler_survives_the_older_version() {
+    fn autoscalers_round_trip_through_v1() {
         let v2 = json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "a"}, "spec": {
             "scaleTargetRef": {"kind": "Deployment", "name": "d"},
             "maxReplicas": 2,
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn of_annotations_counts_what_can_be_read() {
+    fn invalid_round_trip_annotations_are_dropped() {
         let annotations = json!({
             "autoscaling.alpha.kubernetes.io/metrics": "[{\"type\": 1}]",
             "autoscaling.alpha.kubernetes.io/behavior": "{\"ScaleUp\": null, \"ScaleDown\": {\"StabilizationWindowSeconds\": 60}}",

@@ -1,4 +1,4 @@
-//! Custom resources: CustomResourceDefinitions become endpoints, and say so in their status.
+//! Custom resources as handlers: the schemas, printer columns and conditions of CustomResourceDefinitions.
 
 pub(crate) mod columns;
 pub(crate) mod crd;

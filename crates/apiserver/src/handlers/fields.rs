@@ -1,4 +1,4 @@
-//! What objects may be selected by.
+//! The fields that field selectors can use.
 
 use super::{ResourceHandler, Source};
 use serde_json::Value;
@@ -19,7 +19,7 @@ impl ResourceHandler {
         }
     }
 
-    /// Why objects may not be selected by this field.
+    /// The error message for an unsupported field selector.
     pub(crate) fn unselectable(&self, field: &str) -> String {
         match &self.source {
             Source::Builtin(_) => fields::refusal(&self.group, &self.kind, field),
@@ -27,7 +27,7 @@ impl ResourceHandler {
         }
     }
 
-    /// What an object has in a field that it may be selected by.
+    /// The value of a selectable field. It is cached with the object.
     pub(crate) fn field<'o>(&self, object: &'o Object, field: &str) -> &'o str {
         match field {
             "metadata.name" => object.name(),
@@ -36,7 +36,7 @@ impl ResourceHandler {
         }
     }
 
-    /// What a field is called where it is kept for others who select by it.
+    /// The key under which a field's value is cached and indexed.
     pub(crate) fn field_name<'a>(&'a self, field: &'a str) -> &'a str {
         let custom = self.custom_kind().and_then(|kind| kind.selectable.iter().find(|(one, _)| one == field));
         custom.map_or(field, |(_, name)| name)

@@ -27,8 +27,8 @@ pub(super) fn restrict_update(subresource: &str, new: &Value, old: &Value) -> Op
     Some(result)
 }
 
-/// The containers that a pod has, with the resources and resize policies of those that are wanted. Where these are others, or in another order, they are
-/// taken as they are: the rules for a resize refuse them.
+/// The pod's containers with the requested resources and resize policies. If the names or their order differ, the requested list is
+/// returned unchanged for validation to reject.
 fn resized(old: &Value, new: &Value, part: &str) -> Option<Value> {
     let (has, wanted) = (list(old, part), list(new, part));
     if has.len() != wanted.len() || has.iter().zip(wanted).any(|(one, other)| one["name"] != other["name"]) {
@@ -55,7 +55,7 @@ mod tests {
         let pod = |spec: Value| json!({"metadata": {"name": "p"}, "spec": spec});
         let containers = json!([{"name": "a", "image": "i", "resources": {}}, {"name": "b"}]);
         let old = pod(json!({"nodeName": "n", "resources": {"limits": {"cpu": "1"}}, "containers": containers}));
-        // What is wanted, and what is made of it.
+        // The requested spec, and the resulting one.
         for (wanted, expected) in [
             (
                 json!({"resources": {"claims": []}, "containers": [{"name": "a", "image": "j", "resources": {"limits": {}}}, {"name": "b", "resizePolicy": []}]}),

@@ -1,14 +1,14 @@
-//! Which built-in versions are served: all that are stable, and the betas that are asked for.
+//! Which built-in versions are served: all stable ones, and the betas that are enabled.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use tricorn_schema::{Resource, catalog};
 
-/// kube-apiserver's `--runtime-config`, such as `certificates.k8s.io/v1beta1=true`. Of several keys for one resource the narrowest counts.
+/// kube-apiserver's `--runtime-config`, such as `certificates.k8s.io/v1beta1=true`. The most specific key for a resource wins.
 #[derive(Clone, Debug, Default)]
 pub struct RuntimeConfig(BTreeMap<String, bool>);
 
-/// What a resource can be called, the narrowest first.
+/// The keys that match a resource, most specific first.
 fn keys(resource: &Resource) -> [String; 4] {
     let (version, stage) = (resource.api_version(), if resource.is_beta() { "api/beta" } else { "api/ga" });
     [format!("{version}/{}", resource.plural), version, stage.to_owned(), "api/all".to_owned()]
@@ -23,7 +23,7 @@ impl RuntimeConfig {
 impl FromStr for RuntimeConfig {
     type Err = String;
 
-    /// Refuses to switch on what is not there, and to switch off what is stable: the controllers need it.
+    /// Rejects enabling an unknown API, and disabling a stable one, which the controllers need.
     fn from_str(text: &str) -> Result<Self, String> {
         let mut config = Self::default();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
@@ -48,7 +48,7 @@ mod tests {
     use crate::testing::TestApi;
 
     #[test]
-    fn the_narrowest_key_counts_and_what_cannot_be_is_refused() {
+    fn the_most_specific_key_wins_and_unsupported_ones_are_rejected() {
         let bundles = catalog().resource("certificates.k8s.io", "v1beta1", "clustertrustbundles").unwrap();
         for (text, expected) in [
             ("", Ok(false)),
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn nothing_tells_of_a_beta_that_is_off() {
+    async fn a_disabled_beta_is_neither_served_nor_advertised() {
         for is_on in [false, true] {
             let api = TestApi::with(|config| config.runtime_config = format!("api/beta={is_on}").parse().unwrap()).await;
             let version = "certificates.k8s.io/v1beta1";

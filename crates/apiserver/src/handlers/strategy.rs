@@ -1,4 +1,4 @@
-//! What happens to an object that is written, in this order: pruned, defaulted, prepared, validated; and what only some kinds let their writers do.
+//! The write strategy of a resource: pruning, defaulting, preparation and validation, and which kinds of update it allows.
 
 use super::{ResourceHandler, Source, pod_subresources};
 use crate::blocking;
@@ -8,12 +8,12 @@ use tricorn_meta::{FieldError, Timestamp};
 use tricorn_schema::Mismatch;
 
 impl ResourceHandler {
-    /// Takes out what the kind does not know; answers the paths.
+    /// Removes unknown fields and returns their paths.
     pub(crate) fn prune(&self, value: &mut Value) -> Vec<String> {
         tricorn_schema::prune(self.node(), value)
     }
 
-    /// Why the object cannot be read: what has the wrong JSON type. Of custom kinds only metadata is read; the rest is for the schema to refuse.
+    /// Finds a value of the wrong JSON type. For custom resources only the metadata is checked; schema validation covers the rest.
     pub(crate) fn mismatch(&self, value: &Value) -> Option<Mismatch> {
         match self.source {
             Source::Builtin(_) => tricorn_schema::mismatch(self.node(), value),
@@ -42,27 +42,27 @@ impl ResourceHandler {
         }
     }
 
-    /// Whether what prepares such an object for the store only fills in what the server wants to be there. Of other kinds it also reads what the writer
-    /// said in other words, such as the texts of a Secret, and the writer owns what becomes of that.
+    /// Whether preparation only adds server-set values, which no field manager owns. For other kinds it also translates input, such as a
+    /// Secret's `stringData`, and the writer owns the result.
     pub(crate) fn only_fills_in(&self, subresource: &str, is_new: bool) -> bool {
         self.is_builtin()
             && subresource.is_empty()
             && match (self.group.as_str(), self.plural.as_str()) {
                 ("", "namespaces" | "persistentvolumeclaims" | "pods" | "services") | ("batch", "jobs") => true,
-                // Who makes one owns the count of its templates, as upstream has it, and nobody who changes them.
+                // As upstream, the creator owns the template generation annotation, and later writers do not.
                 ("apps", "daemonsets") => !is_new,
                 _ => false,
             }
     }
 
-    /// Works out what depends on what admission may have filled in: limits of a namespace decide about the class of a new pod, and what an update left
-    /// out and was put back is no new generation.
+    /// Recomputes what depends on fields that admission may have set. A LimitRange affects a new pod's QoS class, and a field that an
+    /// update omitted and admission restored must not bump the generation.
     pub(crate) fn recompute_after_admission(&self, value: &mut Value, old: Option<&Value>, subresource: &str) {
         match old {
             _ if !self.is_builtin() => {}
             Some(old) => tricorn_schema::kinds::count_generation(self.stored_group(), &self.kind, value, old, subresource.is_empty()),
             None if self.is("", "pods") => {
-                // What a pod asks for as a whole follows from what its containers do.
+                // Pod-level resource defaults depend on the containers' resources.
                 if value.pointer("/spec/resources").is_some() {
                     self.default(value);
                 }
@@ -72,17 +72,17 @@ impl ResourceHandler {
         }
     }
 
-    /// Brings what the server has put into an object into the normal form too.
+    /// Normalizes the object, including the fields that the server has added.
     pub(crate) fn normalize(&self, value: &mut Value) {
         if self.is_builtin() {
             tricorn_schema::normalize_builtin(value);
         } else {
-            // To Go all of it is maps, which are written by their keys.
+            // Go holds custom objects as maps and serializes them with sorted keys.
             value.sort_all_objects();
         }
     }
 
-    /// Keeps what this way of updating may not change of `old`, which is [`Endpoint::as_read`].
+    /// Restores the parts of `old` that an update through `subresource` may not change. `old` comes from [`Self::with_current_schema`].
     pub(crate) fn prepare_for_update(&self, new: &mut Value, old: &Value, subresource: &str) {
         if let Some(confined) = pod_subresources::restrict_update(subresource, new, old) {
             *new = confined;
@@ -96,7 +96,7 @@ impl ResourceHandler {
         }
     }
 
-    /// Writes down when what an object says came about, where its writer has not said so.
+    /// Fills in timestamps that the writer left out, such as those of conditions and phase transitions.
     pub(crate) fn set_transition_times(&self, new: &mut Value, old: &Value, subresource: &str, now: Timestamp) {
         if self.is_builtin() {
             tricorn_schema::kinds::date(&self.group, &self.kind, new, old, subresource, now);
@@ -122,7 +122,7 @@ impl ResourceHandler {
         if self.has_status() {
             take(new, old, "status");
         }
-        // A status of its own is the old one by now. Who only has an object stored in another version asks for nothing new.
+        // With a status subresource, the status is already the old one here. A different `apiVersion` alone is not a change.
         let lacks = |one: &Value, other: &Value| {
             other
                 .as_object()
@@ -136,7 +136,7 @@ impl ResourceHandler {
         }
     }
 
-    /// Leaves of an object, which is ready otherwise, what the version knows in which it is stored.
+    /// Prunes a validated custom object by the storage version's schema.
     pub(crate) fn prune_for_storage(&self, value: &mut Value) {
         if let Source::Custom(kind) = &self.source
             && self.version != self.resource.storage_version
@@ -162,16 +162,16 @@ impl ResourceHandler {
         }
     }
 
-    /// Runs one of the two above: [alone](blocking::run_exclusive), where it may read large patterns.
+    /// Runs `validate`, one at a time and off the worker thread if it may compile large regular expressions.
     pub(crate) async fn run_validation<T>(&self, validate: impl FnOnce() -> T) -> T {
-        let is_light = match &self.source {
+        let is_cheap = match &self.source {
             Source::Builtin(_) => !self.is("apiextensions.k8s.io", "customresourcedefinitions"),
             Source::Custom(kind) => kind.is_without_large_patterns(),
         };
-        if is_light { validate() } else { blocking::run_exclusive(validate).await }
+        if is_cheap { validate() } else { blocking::run_exclusive(validate).await }
     }
 
-    /// Whether an update may leave out the version that it was made for.
+    /// Whether an update may omit `resourceVersion`.
     pub(crate) fn allows_unconditional_update(&self) -> bool {
         self.is_builtin()
             && match self.group.as_str() {
@@ -183,7 +183,7 @@ impl ResourceHandler {
             }
     }
 
-    /// Whether an update of what is not there creates it.
+    /// Whether an update of a missing object creates it.
     pub(crate) fn allows_create_on_update(&self) -> bool {
         matches!(
             (self.stored_group(), self.plural.as_str()),
@@ -202,7 +202,7 @@ mod tests {
     use crate::handlers::table::HandlerTable;
 
     #[test]
-    fn some_kinds_are_updated_in_a_version_that_is_named() {
+    fn some_resources_require_a_resource_version_on_update() {
         let builtin = HandlerTable::builtin(&RuntimeConfig::default());
         for (group, plural, expected) in [
             ("", "services", true),

@@ -1,4 +1,4 @@
-//! Everything that is served, and the order in which versions are preferred.
+//! The table of all served resources, and the preference order of versions.
 
 use super::ResourceHandler;
 use super::runtime_config::RuntimeConfig;
@@ -8,15 +8,15 @@ use std::sync::Arc;
 use tricorn_meta::gvk;
 use tricorn_schema::{Resource, catalog};
 
-/// Everything that is served, by path.
+/// The handlers of all served resource versions.
 pub(crate) struct HandlerTable {
     by_path: HashMap<(String, String, String), Arc<ResourceHandler>>,
-    /// In the order of discovery.
+    /// In discovery order.
     in_order: Vec<Arc<ResourceHandler>>,
 }
 
 impl HandlerTable {
-    /// The built-in resources that are switched on.
+    /// The built-in resources that `config` enables.
     pub(crate) fn builtin(config: &RuntimeConfig) -> Self {
         let in_order =
             catalog().resources().filter(|resource| config.serves(resource)).filter_map(ResourceHandler::builtin).map(Arc::new).collect();
@@ -28,12 +28,12 @@ impl HandlerTable {
         Self { by_path, in_order }
     }
 
-    /// The built-in ones with these custom ones.
+    /// Returns a table with the same built-in resources and these custom ones.
     pub(crate) fn with_custom(&self, mut custom: Vec<Arc<ResourceHandler>>) -> Self {
         let mut all: Vec<_> = self.in_order.iter().filter(|one| one.is_builtin()).cloned().collect();
-        // Discovery has their groups by name, behind the built-in ones.
+        // Discovery lists custom groups by name, after the built-in ones.
         custom.sort_by(|a, b| a.group.cmp(&b.group));
-        // A built-in resource keeps its path.
+        // A CRD cannot shadow a built-in resource.
         custom.retain(|one| !all.iter().any(|builtin| builtin.group == one.group && builtin.plural == one.plural));
         all.extend(custom);
         Self::of(all)
@@ -43,7 +43,7 @@ impl HandlerTable {
         self.by_path.get(&(group.to_owned(), version.to_owned(), plural.to_owned())).cloned()
     }
 
-    /// The same kind in another version, if it is served in it.
+    /// The handler of the same resource in another version, if that is served.
     pub(crate) fn sibling(&self, handler: &ResourceHandler, api_version: &str) -> Option<&ResourceHandler> {
         let (group, version) = gvk::split_api_version(api_version);
         let found = self.by_path.get(&(group.to_owned(), version.to_owned(), handler.plural.clone()))?;
@@ -77,7 +77,7 @@ impl HandlerTable {
     }
 }
 
-/// Puts versions in the order of preference: stable, beta, alpha, newer before older; names of another form come last.
+/// A sort key for versions: stable, then beta, then alpha, each with the newest first. Names of any other form come last.
 pub(crate) fn preference(version: &str) -> (u8, Reverse<u64>, Reverse<u64>, &str) {
     let other = (3, Reverse(0), Reverse(0), version);
     let number = |text: &str| text.parse::<u64>().ok();

@@ -1,4 +1,4 @@
-//! Objects between the version that is stored and the one that is served.
+//! Conversion of objects between the storage version and the served version.
 
 use super::custom::CustomKind;
 use super::{ResourceHandler, Source, conversion};
@@ -9,26 +9,26 @@ use tricorn_meta::gvk;
 use tricorn_registry::Object;
 
 impl ResourceHandler {
-    /// The group of the stored form: Events are stored as the core group's, whatever group they came through.
+    /// The group that objects are stored in. Events of `events.k8s.io` are stored as core Events.
     pub(crate) fn stored_group(&self) -> &str {
         if self.group == "events.k8s.io" { "" } else { &self.group }
     }
 
     pub(super) fn is_version(&self, api_version: &str) -> bool {
-        // A list asks this of each object. With `split_api_version` it would compare two empty groups, for which `memcmp` took a twentieth of its time.
+        // Lists call this for each object. `split_api_version` would compare two empty groups, and that `memcmp` costs 5% of a list's time.
         match api_version.split_once('/') {
             Some((group, version)) => group == self.group && version == self.version,
             None => self.group.is_empty() && api_version == self.version,
         }
     }
 
-    /// Whether a stored object is in this version already, and says what it would say if it were written now, so that its bytes can be served as they are.
+    /// Whether the stored bytes can be served unchanged: the object is in this version and needs no defaulting or pruning.
     pub(crate) fn serves_as_stored(&self, object: &Object) -> bool {
         let is_current = |kind: &CustomKind| !(kind.has_unknown(object) || kind.lacks_defaults(object));
         self.is_version(object.api_version()) && self.custom_kind().is_none_or(is_current)
     }
 
-    /// A stored object in this version.
+    /// Converts a stored object to this version.
     pub(crate) fn to_served_version(&self, value: &Value) -> Value {
         let mut value = self.with_current_schema(value).into_owned();
         if !self.is_version(object_meta::api_version(&value)) {
@@ -37,8 +37,9 @@ impl ResourceHandler {
         value
     }
 
-    /// A stored object as its readers find it, but for its version. What a newer schema fills in or leaves out is no writer's doing, and neither is
-    /// the fraction that an earlier build has left on a whole number.
+    /// Applies a custom resource's current defaults and pruning to a stored object, and normalizes its numbers. The version stays.
+    ///
+    /// Updates compare against this form, so that such changes are not attributed to the writer.
     pub(crate) fn with_current_schema<'v>(&self, value: &'v Value) -> Cow<'v, Value> {
         let Source::Custom(kind) = &self.source else { return Cow::Borrowed(value) };
         let mut read = value.clone();
@@ -55,7 +56,7 @@ impl ResourceHandler {
         }
     }
 
-    /// A stored object of a built-in kind in the version in which it would be stored now: another Kubernetes may have left it in an older one.
+    /// Converts a stored built-in object to the current storage version. Data imported from another Kubernetes may be in an older one.
     pub(crate) fn to_current_storage_version<'v>(&self, value: &'v Value) -> Cow<'v, Value> {
         let (group, version) = self.storage();
         if !self.is_builtin() || gvk::split_api_version(object_meta::api_version(value)) == (group, version) {
@@ -66,7 +67,7 @@ impl ResourceHandler {
         Cow::Owned(value)
     }
 
-    /// An object of this version in the version that is stored.
+    /// Converts an object of this version to the storage version.
     pub(crate) fn to_storage_version(&self, mut value: Value) -> Value {
         let (group, version) = self.storage();
         if (group, version) != (self.group.as_str(), self.version.as_str()) {

@@ -1,4 +1,4 @@
-//! What clients are told in `Warning` headers: of kinds that are going away, and of objects that are taken as they are.
+//! The texts of `Warning` headers: for deprecated APIs, and for objects that are accepted despite a problem.
 
 use super::ResourceHandler;
 use crate::context::RequestContext;
@@ -7,14 +7,14 @@ use serde_json::Value;
 use std::collections::HashSet;
 use tricorn_schema::kinds;
 
-/// Built-in kinds that are going away, and what to say of them.
+/// Deprecated built-in resources: group, version, plural and warning.
 const DEPRECATED: [(&str, &str, &str, &str); 2] = [
     ("", "v1", "componentstatuses", "v1 ComponentStatus is deprecated in v1.19+"),
     ("", "v1", "endpoints", "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"),
 ];
 
 impl ResourceHandler {
-    /// What to say to whoever uses the kind in this version, where it is going away.
+    /// The warning for this version of the resource, if it is deprecated.
     pub(crate) fn deprecation(&self) -> Option<String> {
         if let Some(kind) = self.custom_kind() {
             return kind.deprecation.clone();
@@ -24,14 +24,14 @@ impl ResourceHandler {
         found.map(|(.., text)| (*text).to_owned())
     }
 
-    /// Tells a client what there is to say of a new object as it was sent.
+    /// Adds the warnings that depend on a new object as it was sent, before preparation changes it.
     pub(crate) fn warn_early(&self, context: &RequestContext, new: &Value) {
         if self.is_builtin() {
             kinds::early_warnings(&self.group, &self.kind, new).into_iter().for_each(|text| context.warn(text));
         }
     }
 
-    /// Tells a client what there is to say of an object that was made or changed. Changes through subresources go without.
+    /// Adds the warnings for a created or updated object. Updates through subresources get none.
     pub(crate) fn warn(&self, context: &RequestContext, subresource: &str, new: &Value, old: Option<&Value>) {
         if subresource.is_empty() {
             let warnings =
@@ -41,10 +41,10 @@ impl ResourceHandler {
     }
 }
 
-/// When owners are there twice that the client may not have written so.
+/// The wording for duplicates that admission may have added.
 pub(crate) const AFTER_ADMISSION: &str = " after mutating admission happens";
 
-/// Leaves every owner once in an object, and tells the client of those that were there again.
+/// Removes duplicate owner references and warns about them.
 pub(crate) fn dedup_owner_references(context: &RequestContext, value: &mut Value, when: &str) {
     let duplicates = drop_repeated_owners(value);
     if !duplicates.is_empty() {
@@ -56,7 +56,7 @@ pub(crate) fn dedup_owner_references(context: &RequestContext, value: &mut Value
     }
 }
 
-/// Answers the UIDs of those that went. Two references to one owner that differ in anything both stay.
+/// Returns the UIDs of the removed references. References to one owner that differ in any field are both kept.
 fn drop_repeated_owners(value: &mut Value) -> Vec<String> {
     const FIELDS: [&str; 6] = ["uid", "apiVersion", "kind", "name", "controller", "blockOwnerDeletion"];
     let owners = object_meta::metadata(value).and_then(|metadata| metadata.get_mut("ownerReferences")).and_then(Value::as_array_mut);
@@ -80,7 +80,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn versions_that_are_going_away_say_so() {
+    fn deprecated_versions_have_warnings() {
         let builtin = HandlerTable::builtin(&RuntimeConfig::default());
         let warnings = |plural: &str| builtin.get("", "v1", plural).unwrap().deprecation();
         assert_eq!(warnings("endpoints").unwrap(), "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice");
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_is_there_once() {
+    fn duplicate_owner_references_are_removed() {
         let owner = |uid: &str, controls: bool| json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": uid, "controller": controls});
         let mut object =
             json!({"metadata": {"ownerReferences": [owner("a", true), owner("b", true), owner("a", true), owner("a", false)]}});

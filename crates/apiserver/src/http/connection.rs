@@ -24,12 +24,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Requests at once on one HTTP/2 connection.
+/// The limit on concurrent requests in one HTTP/2 connection.
 const MAX_STREAMS: u32 = 1000;
-/// All headers of a request together.
+/// The limit on the total size of a request's headers.
 const MAX_HEADER_BYTES: u32 = 1 << 20;
 const HTTP1_BUFFER_BYTES: usize = 1 << 20;
-/// A proxy that impersonates sends one for each group of its user.
+/// An impersonating proxy sends one header for each group of its user.
 const MAX_HTTP1_HEADERS: usize = 1000;
 /// An HTTP/2 client that has been silent for this long is pinged.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(30);
@@ -51,7 +51,7 @@ where
         while connections.try_join_next().is_some() {}
         let is_full = permits.available_permits() == 0;
         if is_full && !was_full {
-            tracing::warn!("as many connections are open as `max_connections` allows: further clients wait until one ends");
+            tracing::warn!("connection limit reached; new clients wait until a connection closes");
         }
         was_full = is_full;
         let permit = tokio::select! {
@@ -88,7 +88,7 @@ where
         }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    // To hyper, who asks for nothing is only slow with the head of the next request.
+    // hyper counts an idle HTTP/1 connection as slow to send its next request's headers.
     builder
         .http1()
         .timer(TokioTimer::new())
@@ -99,7 +99,8 @@ where
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(MAX_STREAMS)
-        // A server that was paused finds requests that have been given up. More than 20 would end their connection, and its watches.
+        // After a pause, the server finds many requests that their client has reset. With the default of 20, that would close the
+        // connection and its watches.
         .max_pending_accept_reset_streams(MAX_STREAMS as usize)
         .max_header_list_size(MAX_HEADER_BYTES)
         .keep_alive_interval(PING_INTERVAL)
@@ -115,13 +116,13 @@ where
         connection.as_mut().graceful_shutdown();
         tokio::select! {
             ended = connection => ended,
-            // Who does not even take the last short answer is not waited for.
+            // Do not wait forever for a client that does not read its last short response.
             () = requests.idle() => Ok(()),
         }
     };
     tokio::select! {
         biased;
         ended = serving => ended,
-        () = requests.stalled() => Err("the client takes nothing more".into()),
+        () = requests.stalled() => Err("the client stopped reading".into()),
     }
 }

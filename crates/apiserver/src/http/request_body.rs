@@ -10,13 +10,13 @@ use tricorn_meta::Status;
 /// The size limit of a request body.
 pub(crate) const MAX_BODY_BYTES: usize = 3 << 20;
 
-/// Reads the whole body.
+/// Reads the whole body. Fails with 413 beyond [`MAX_BODY_BYTES`].
 pub(crate) async fn read(request: Request<Body>) -> Result<Bytes, Status> {
     let body = Limited::new(request.into_body(), MAX_BODY_BYTES);
     match body.collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<http_body_util::LengthLimitError>() => Err(Status::too_large(format_args!("limit is {MAX_BODY_BYTES}"))),
-        Err(error) => Err(Status::bad_request(format!("read the request body: {error}"))),
+        Err(error) => Err(Status::bad_request(format!("failed to read the request body: {error}"))),
     }
 }
 

@@ -1,32 +1,33 @@
-//! What a request is about, read from its method and URL alone.
+//! Parses a request's method and URL into its verb, resource and query.
 
 use http::Method;
 use std::collections::BTreeMap;
 use tricorn_meta::{FieldSelector, names};
 
-/// What a request is about. Text that does not apply is empty.
+/// The attributes of a request, as upstream's `RequestInfo`. Fields that do not apply are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RequestInfo {
-    /// Whether it is about a resource at all.
+    /// Whether the path addresses a resource.
     pub is_resource: bool,
-    /// The Kubernetes verb, or the lower-case method for paths that are no resource.
+    /// The Kubernetes verb, or the lower-case method for a non-resource path.
     pub verb: String,
     pub group: String,
     pub version: String,
     pub namespace: String,
-    /// Whether the path leads to a resource in a namespace.
+    /// Whether the path addresses a resource inside a namespace.
     pub is_namespaced: bool,
     pub resource: String,
     pub subresource: String,
     pub name: String,
-    /// The one name that a list's or a watch's field selector lets through. Whether the request may be made depends on it; a list it is all the same.
+    /// The single name that the field selector of a list or watch matches. It is used for authorization; the request is still a list or
+    /// watch.
     pub selected_name: String,
-    /// What follows the subresource, from its slash on and as the client sent it: the path behind a proxy.
+    /// The undecoded path after the subresource, including its leading slash. Proxies forward it.
     pub rest: String,
     pub path: String,
 }
 
-/// The decoded query; the first value of each name counts.
+/// The decoded query parameters. Of a repeated one, the first value is used.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Query {
     first: BTreeMap<String, String>,
@@ -46,7 +47,7 @@ impl Query {
         self.first.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 
-    /// What a name says, if it is there: no, if that is `false` or `0`, and else yes, whatever follows it.
+    /// Reads a boolean parameter as upstream does: `false` and `0` are false, and any other value, even an empty one, is true.
     pub(crate) fn boolean(&self, name: &str) -> Option<bool> {
         self.first.get(name).map(|value| value != "0" && !value.eq_ignore_ascii_case("false"))
     }
@@ -61,7 +62,7 @@ impl Query {
     }
 }
 
-/// Subresources of namespaces; whatever else follows a namespace's name is a resource in it.
+/// The subresources of a namespace. Any other segment after a namespace's name is a resource in that namespace.
 const NAMESPACE_SUBRESOURCES: [&str; 2] = ["status", "finalize"];
 
 impl RequestInfo {
@@ -119,14 +120,14 @@ impl RequestInfo {
         self.rest = behind.map(|behind| format!("/{behind}")).unwrap_or_default();
     }
 
-    /// The one object that it is about, by its path or by a selector.
+    /// The name of the single object that the path or the field selector addresses.
     pub(crate) fn object_name(&self) -> &str {
         if self.name.is_empty() { &self.selected_name } else { &self.name }
     }
 
-    /// Whether the request may last as long as it likes.
+    /// Whether the request is a watch or stream, which has no timeout.
     pub(crate) fn is_long_running(&self) -> bool {
-        // Anybody may ask for /healthz with the method WATCH.
+        // A non-resource request with the HTTP method `WATCH` also has the verb `watch`.
         (self.is_resource && self.verb == "watch")
             || matches!(self.subresource.as_str(), "exec" | "attach" | "log" | "portforward" | "proxy")
     }
@@ -158,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_read_as_upstream_reads_them() {
+    fn urls_are_parsed_as_upstream_parses_them() {
         let cases = [
             (Method::GET, "/api/v1/pods", "list /v1 /pods///"),
             (Method::GET, "/api/v1/namespaces/a/pods?watch=true", "watch /v1 a/pods///"),

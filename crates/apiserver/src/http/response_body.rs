@@ -1,4 +1,4 @@
-//! How long an answer keeps the place of its request.
+//! Response bodies that hold a concurrency permit, or another guard, until they have been sent.
 
 use axum::body::{Body, HttpBody};
 use axum::response::Response;
@@ -13,21 +13,21 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
 
-/// No more than this leaves a long answer at once: what has left it stays in memory until the client takes it.
+/// A large body is sent in chunks of this size. A chunk stays in memory until the client reads it.
 const CHUNK_BYTES: usize = 128 << 10;
 
-/// The answer with its request's place, as long as it needs one. `patience` is how long the client may take to read it; `None`: as long as it likes.
+/// Holds `permit` while the response is being sent. After `timeout`, an unread body is dropped along with the permit.
 pub(crate) fn hold_permit(response: Response, permit: impl Send + 'static, timeout: Option<Duration>) -> Response {
     match (timeout, response.body().size_hint().exact()) {
-        // Anybody may ask for the version, and never read it.
+        // A small response releases the permit at once. Anyone can request `/version` and never read it.
         (Some(_), Some(length)) if length <= CHUNK_BYTES as u64 => response,
         (Some(timeout), _) => response.map(|body| Body::new(TimedBody::new(body, permit, timeout))),
-        // A watch or stream keeps its place for as long as its body lives.
+        // A watch or stream holds its permit for as long as its body lives.
         (None, _) => with_guard(response, permit),
     }
 }
 
-/// The answer with something that is dropped when its body is.
+/// Attaches a value that is dropped with the response's body.
 pub(crate) fn with_guard(response: Response, held: impl Send + 'static) -> Response {
     response.map(|body| {
         Body::new(body.map_frame(move |frame| {
@@ -37,16 +37,16 @@ pub(crate) fn with_guard(response: Response, held: impl Send + 'static) -> Respo
     })
 }
 
-/// What a client has still to take of an answer.
+/// The unsent part of a response.
 struct Unsent {
     body: Body,
-    /// What has come out of the body, and was too much for one piece.
+    /// The remainder of a frame that was larger than one chunk.
     pending: Bytes,
     _permit: Box<dyn Send>,
 }
 
-/// A long answer, which is let go when its client does not take it in time. Nobody asks a body for more while a client takes nothing, so that a clock of
-/// its own has to see to that.
+/// A body that is dropped if the client does not read it in time. It needs its own timer task, because a body is not polled while the
+/// client reads nothing.
 struct TimedBody {
     rest: Arc<Mutex<Option<Unsent>>>,
     _timer: AbortOnDropHandle<()>,
@@ -73,7 +73,7 @@ impl HttpBody for TimedBody {
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let mut rest = self.rest.lock();
         let Some(rest) = rest.as_mut() else {
-            let late = Error::new(ErrorKind::TimedOut, "the client did not take the answer in time");
+            let late = Error::new(ErrorKind::TimedOut, "timed out waiting for the client to read the response");
             return Poll::Ready(Some(Err(axum::Error::new(late))));
         };
         if rest.pending.is_empty() {
@@ -87,7 +87,7 @@ impl HttpBody for TimedBody {
             }
         }
         let chunk = rest.pending.split_to(rest.pending.len().min(CHUNK_BYTES));
-        // A part that is not copied keeps the whole.
+        // Copy, since a slice would keep the whole buffer alive.
         Poll::Ready(Some(Ok(Frame::data(Bytes::copy_from_slice(&chunk)))))
     }
 
@@ -115,20 +115,20 @@ mod tests {
         hold_permit(Response::new(Body::from(vec![b'a'; length])), permit, Some(timeout)).into_body()
     }
 
-    /// A client that read none of its answers had all places, and nobody else was served.
+    /// Otherwise a client that reads no responses could hold all permits.
     #[tokio::test]
-    async fn nobody_keeps_a_place_by_not_reading() {
+    async fn an_unread_response_releases_its_permit() {
         let permits = Arc::new(Semaphore::new(1));
         let short = held_body(&permits, 10, Duration::MAX);
         assert_eq!((permits.available_permits(), short.size_hint().exact()), (1, Some(10)));
         let mut long = held_body(&permits, LONG, Duration::ZERO);
         drop(within(permits.acquire()).await.unwrap());
-        assert!(within(long.frame()).await.unwrap().is_err(), "half an answer looks like a whole one");
+        assert!(within(long.frame()).await.unwrap().is_err(), "a truncated response must end in an error");
     }
 
-    /// A compressed list once kept its place for as long as its client liked.
+    /// A compressed list is such a body.
     #[tokio::test]
-    async fn nor_by_not_reading_what_is_of_unknown_length() {
+    async fn an_unread_response_of_unknown_length_releases_its_permit() {
         let permits = Arc::new(Semaphore::new(1));
         let endless = Body::from_stream(futures::stream::repeat_with(|| Ok::<_, Error>("more")));
         let _unread = hold_permit(Response::new(endless), permits.clone().try_acquire_owned().unwrap(), Some(Duration::ZERO));
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_long_answer_is_taken_in_pieces() {
+    async fn a_large_response_is_sent_in_chunks() {
         let permits = Arc::new(Semaphore::new(1));
         let mut long = held_body(&permits, LONG, Duration::from_hours(1));
         let mut taken = 0;

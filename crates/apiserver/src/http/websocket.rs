@@ -1,7 +1,7 @@
-//! WebSockets: their handshake, and answers that go out as messages. Browsers and the Java client of fabric8 watch that way.
+//! WebSocket handshakes, and responses that are sent as messages. Browsers and fabric8's Java client watch this way.
 //!
-//! Such an answer goes up the chain with its body like any other, and so keeps its place, is counted and is audited for as long as it lasts. At the top
-//! the body is [handed over](hand_over).
+//! Such a response travels up the filter chain with its body like any other, so it holds its permit and is counted and audited while it
+//! lasts. At the top, [`attach_body`] moves the body to the socket.
 
 use super::HandlerResult;
 use axum::body::Body;
@@ -20,16 +20,16 @@ use tokio_util::sync::CancellationToken;
 use tricorn_client::streams::CLOSE_DEADLINE;
 use tricorn_meta::Status;
 
-/// Before a token that stands among the protocols: a page cannot set any other header.
+/// The prefix of a bearer token among the subprotocols. Browsers cannot set any other header on a WebSocket.
 const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
-/// A message of a client that has nothing to say.
+/// The size limit for messages on a socket whose input is ignored.
 const MAX_IGNORED_MESSAGE_BYTES: usize = 4 << 10;
-/// What may wait to be sent: more than any event. A client that pings and never reads would else have answers pile up without end.
+/// The limit on the write buffer, which is larger than any event. Without it, pongs would pile up for a client that pings and never reads.
 pub(crate) const MAX_UNSENT_BYTES: usize = 8 << 20;
-/// A client takes a message within this time.
+/// How long a client may take to accept a message.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whether a request asks for one.
+/// Whether a request asks for a WebSocket.
 pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
     headers.get(UPGRADE).is_some_and(|wanted| wanted.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
@@ -40,7 +40,8 @@ pub(crate) fn offered(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     lists.flat_map(|list| list.split(',')).map(str::trim)
 }
 
-/// Takes tokens out of the protocols, which are passed on to kubelets and pods. Refuses all but one readable token with a protocol beside it.
+/// Removes bearer tokens from the subprotocols, which are forwarded to kubelets and pods. Fails unless there is at most one token, valid
+/// base64, and another subprotocol with it.
 pub(crate) fn take_token(headers: &mut HeaderMap) -> Result<Option<String>, Status> {
     let (tokens, others): (Vec<_>, Vec<_>) = offered(headers).partition(|protocol| protocol.starts_with(BEARER));
     let token = match tokens[..] {
@@ -55,7 +56,7 @@ pub(crate) fn take_token(headers: &mut HeaderMap) -> Result<Option<String>, Stat
     token.and_then(|token| String::from_utf8(token).ok()).map(Some).ok_or_else(|| Status::unauthorized(""))
 }
 
-/// Checks the handshake of a client whose messages may have so many bytes.
+/// Validates the handshake, and limits the client's messages to `message_bytes`.
 pub(crate) async fn accept(request: Request<Body>, message_bytes: usize) -> Result<WebSocketUpgrade, Status> {
     let (mut parts, _) = request.into_parts();
     let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &()).await;
@@ -63,26 +64,26 @@ pub(crate) async fn accept(request: Request<Body>, message_bytes: usize) -> Resu
     Ok(upgrade.max_message_size(message_bytes).max_frame_size(message_bytes).max_write_buffer_size(MAX_UNSENT_BYTES))
 }
 
-/// The last message, where all went well.
+/// The close frame for a normal end.
 pub(crate) fn closing() -> Message {
     Message::Close(Some(CloseFrame { code: close_code::NORMAL, reason: "".into() }))
 }
 
-/// Waits until the client has gone, whatever it says.
+/// Discards messages until the client disconnects.
 async fn wait_for_close(messages: &mut (impl Stream<Item = Result<Message, axum::Error>> + Unpin)) {
     while let Some(Ok(_)) = messages.next().await {}
 }
 
-/// The same for a short while, after the last message: to drop a connection on which something still comes in would take back what was sent last.
+/// Waits briefly for the client to close. Closing a socket with unread input sends a reset, which can discard the last data sent.
 pub(crate) async fn linger(messages: &mut (impl Stream<Item = Result<Message, axum::Error>> + Unpin)) {
-    let _still_there = timeout(CLOSE_DEADLINE, wait_for_close(messages)).await;
+    let _timed_out = timeout(CLOSE_DEADLINE, wait_for_close(messages)).await;
 }
 
-/// Where the body of an answer is waited for.
+/// A response extension: the channel on which the socket's task waits for the body.
 #[derive(Clone)]
 struct BodySender(mpsc::Sender<Body>);
 
-/// Answers a handshake with `protocol`, and then sends each piece of `body` as a `message`.
+/// Accepts a handshake with `protocol`, and then sends each chunk of `body` as a `message`.
 pub(crate) async fn respond(
     stop: &CancellationToken,
     request: Request<Body>,
@@ -100,7 +101,7 @@ pub(crate) async fn respond(
             () = wait_for_close(&mut incoming) => {}
             sent = send(messages, client) => match sent {
                 Ok(()) => linger(&mut incoming).await,
-                Err(error) => tracing::debug!(%error, "an answer through a WebSocket broke off"),
+                Err(error) => tracing::debug!(%error, "failed to send a response over a WebSocket"),
             }
         }
     });
@@ -108,14 +109,14 @@ pub(crate) async fn respond(
     Ok(response.map(|_| body))
 }
 
-/// Gives the body of such an answer to its socket, and leaves other answers alone.
+/// Moves the body of a WebSocket response to its socket. Other responses are unchanged.
 pub(crate) fn attach_body(response: &mut Response<Body>) {
     if let Some(BodySender(sender)) = response.extensions_mut().remove() {
         let _client_has_gone = sender.try_send(std::mem::take(response.body_mut()));
     }
 }
 
-/// Sends all messages, and those together that are there together.
+/// Sends all messages, flushing only when no further one is ready.
 async fn send(
     messages: impl Stream<Item = Result<Message, axum::Error>>,
     mut client: impl Sink<Message, Error = axum::Error> + Unpin,
@@ -137,7 +138,7 @@ mod tests {
     use futures::{sink, stream};
 
     #[test]
-    fn no_token_stays_among_the_protocols() {
+    fn tokens_are_removed_from_the_subprotocols() {
         for (protocols, token, left) in [
             ("a, b", Ok(None), "ab"),
             ("a, TOKEN.Pz8-Pw, b", Ok(Some("??>?")), "ab"),
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_takes_nothing_is_not_waited_for_without_end() {
+    async fn sending_to_a_client_that_reads_nothing_times_out() {
         let stalled = pin!(sink::unfold((), |(), _: Message| std::future::pending()));
         let sending = send(stream::repeat(Message::text("a")).map(Ok), stalled);
         assert!(timeout(SEND_TIMEOUT * 2, sending).await.unwrap().is_err());

@@ -1,11 +1,11 @@
-//! What a request is counted under. No label has a word that a client has made up: each would take memory for good.
+//! The labels of request metrics. No label value comes from the client unchecked, since each new value would take memory forever.
 
 use crate::http::{Query, RequestInfo, request_body};
 use http::HeaderMap;
 use prometheus_client::encoding::EncodeLabelSet;
 use std::hash::Hash;
 
-/// Paths that are no resource and are counted by themselves, as subresources of nothing.
+/// The non-resource paths that get their own series, in the `subresource` label.
 const PATHS: [&str; 3] = ["/healthz", "/livez", "/readyz"];
 
 #[derive(Clone, Debug, Default, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -19,7 +19,7 @@ pub(super) struct ResourceLabels {
     version: String,
 }
 
-/// The labels of a request that has no answer yet.
+/// The labels of a request, without the status code.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub(crate) struct RequestLabels {
     pub(super) dry_run: &'static str,
@@ -35,7 +35,7 @@ pub(super) struct ResponseLabels {
 }
 
 impl RequestLabels {
-    /// Without the resource, which may be made up.
+    /// Leaves out the resource, which may not exist.
     pub(crate) fn new(info: &RequestInfo, query: &Query, headers: &HeaderMap) -> Self {
         let is_one = !info.name.is_empty() || !info.selected_name.is_empty() || info.verb == "create";
         let verb = match info.verb.as_str() {
@@ -63,7 +63,7 @@ impl RequestLabels {
         Self { dry_run: query.get("dryRun").map_or("", |word| if word == "All" { "All" } else { "invalid" }), resource_labels }
     }
 
-    /// With it, once it is known to be served.
+    /// Adds the resource, once it is known to exist.
     pub(crate) fn of(self, RequestInfo { group, version, resource, subresource, .. }: RequestInfo) -> Self {
         Self { resource_labels: ResourceLabels { group, resource, subresource, version, ..self.resource_labels }, ..self }
     }

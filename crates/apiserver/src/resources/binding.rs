@@ -1,4 +1,4 @@
-//! pods/binding, and `bindings`, its older form: the scheduler's word on where a pod runs.
+//! `pods/binding` and the older `bindings`, with which the scheduler assigns a pod to a node.
 
 use crate::codec::{decode, respond};
 use crate::context::RequestContext;
@@ -15,14 +15,14 @@ use tricorn_admission::Operation;
 use tricorn_meta::{FieldError, FieldPath, Status};
 use tricorn_registry::{Object, Step};
 
-/// Binds the pod that the path names, or else the binding. `endpoint` is that of pods.
+/// Binds the pod named by the URL, or else by the Binding. `handler` is that of pods.
 pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, handler: &ResourceHandler, bytes: &[u8]) -> HandlerResult {
     let parameters = WriteParameters::parse(context)?;
     let mut binding = decode::unstored(context, bytes, ("", "v1", "Binding"))?;
     let mut target = Target { subresource: "binding", ..Target::new(handler, context) };
     check_namespace(target, &binding)?;
     if target.name.is_empty() {
-        // The older form is a new object of its own: its uid is not the writer's to give, and says nothing of the pod.
+        // In the older form the Binding is a new object, so its UID is not a precondition on the pod.
         object_meta::metadata(&mut binding).and_then(|metadata| metadata.shift_remove("uid"));
     }
     let name = object_meta::text(&binding, "name");
@@ -32,7 +32,7 @@ pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, ha
         return Err(Status::bad_request("name in URL does not match name in Binding object"));
     }
     let node = check(&binding, target)?.to_owned();
-    // With what admission has put into it.
+    // Admission may add labels and annotations.
     let admitted = pipeline
         .admission
         .admit_unstored(Admission::request(context, target, Operation::Create, parameters.dry_run), binding.clone())
@@ -57,7 +57,7 @@ fn check<'a>(binding: &'a Value, target: Target<'_>) -> Result<&'a str, Status> 
     if errors.is_empty() { Ok(node) } else { Err(Status::invalid("", "Binding", target.name, errors)) }
 }
 
-/// The pod on its node. That is no new generation of it, and nobody comes to own a field by it.
+/// The update that assigns the pod. It changes neither the generation nor field ownership.
 fn bound(target: Target<'_>, old: &Object, binding: &Value, node: &str) -> Result<Step, Status> {
     let conflict = |why: String| Status::conflict("", "pods/binding", target.name, why);
     let version = old.revision().to_string();
@@ -92,7 +92,7 @@ fn copy_annotations(new: &mut Value, binding: &Value) {
     }
 }
 
-/// The condition PodScheduled becomes true, and the node that was only hoped for is forgotten.
+/// Sets `PodScheduled` to true and clears the nominated node.
 fn scheduled(new: &mut Value) {
     object_meta::put_condition(new, json!({"type": "PodScheduled", "status": "True"}));
     if let Some(status) = new["status"].as_object_mut() {
@@ -142,18 +142,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_binding_is_for_one_pod_and_one_state_of_it() {
+    async fn a_binding_checks_name_namespace_uid_and_resource_version() {
         let api = TestApi::start().await;
         api.create("/api/v1/nodes", &json!({"metadata": {"name": "n"}})).await;
         api.create_pod("a", &json!({"phase": "Pending"})).await;
         let name = "name in URL does not match name in Binding object";
         let namespace = "the namespace of the provided object does not match the namespace sent on the request";
-        let elsewhere = json!({"name": "a", "namespace": "other"});
+        let other_namespace = json!({"name": "a", "namespace": "other"});
         for (path, metadata, why) in [
             ("pods/a/binding", json!({"name": "b"}), name),
             ("pods/a/binding", json!({}), name),
-            ("pods/a/binding", elsewhere.clone(), namespace),
-            ("bindings", elsewhere, namespace),
+            ("pods/a/binding", other_namespace.clone(), namespace),
+            ("bindings", other_namespace, namespace),
         ] {
             let binding = json!({"metadata": metadata, "target": {"kind": "Node", "name": "n"}});
             let (code, err) = api.post(&format!("/api/v1/namespaces/default/{path}"), &binding).await;

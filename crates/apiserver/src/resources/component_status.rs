@@ -1,4 +1,4 @@
-//! `componentstatuses`: deprecated, only read, and stored nowhere.
+//! `componentstatuses`: deprecated, read-only and not stored.
 
 use crate::codec::respond;
 use crate::context::RequestContext;
@@ -13,10 +13,11 @@ use tricorn_registry::{Listing, Object, Registry};
 
 const COMPONENTS: [&str; 3] = ["scheduler", "controller-manager", "etcd-0"];
 
-/// One component, or all. Scheduler and controllers run where the store leads: all of them are well while this server hears from there.
+/// Serves get and list. The scheduler and controllers run on the store's leader, so all components count as healthy while this server is in
+/// contact with it.
 pub(super) fn serve(registry: &Registry, context: &RequestContext, handler: &Arc<ResourceHandler>) -> HandlerResult {
     let is_in_touch = registry.store().leadership().borrow().is_in_touch();
-    let (healthy, message) = if is_in_touch { ("True", "ok") } else { ("False", "this server's store has no leader, or is stalled") };
+    let (healthy, message) = if is_in_touch { ("True", "ok") } else { ("False", "this server's store has no leader or is stalled") };
     let conditions = json!([{"type": "Healthy", "status": healthy, "message": message}]);
     let selected = selectors::predicate(context, handler)?;
     let mut objects = Vec::new();
@@ -38,7 +39,7 @@ mod tests {
     use serde_json::json;
 
     #[tokio::test]
-    async fn the_components_are_there_and_well() {
+    async fn all_components_are_listed_as_healthy() {
         let api = TestApi::start().await;
         let all = "/api/v1/componentstatuses";
         let (_, list) = api.get(all, "application/json").await;

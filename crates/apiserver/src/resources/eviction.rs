@@ -1,4 +1,4 @@
-//! pods/eviction: a deletion that respects disruption budgets.
+//! `pods/eviction`: a deletion that respects PodDisruptionBudgets.
 
 use crate::codec::{decode, respond};
 use crate::context::RequestContext;
@@ -16,9 +16,9 @@ use tricorn_admission::Operation;
 use tricorn_meta::{LabelSelector, Reason, Status, StatusCause, StatusDetails};
 use tricorn_registry::{ListQuery, Object, Paged, Step};
 
-/// Evicted pods that a budget remembers until its controller has seen them go; upstream's number.
+/// The limit on a budget's `disruptedPods`, which its controller has yet to see deleted. Upstream's value.
 const MAX_DISRUPTED_PODS: usize = 2000;
-/// How often a pod that keeps changing while it starts is looked at; upstream's number.
+/// How often the eviction of a pending pod is retried while the pod keeps changing. Upstream's value.
 const MAX_ATTEMPTS: usize = 20;
 
 pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, handler: &ResourceHandler, bytes: &[u8]) -> HandlerResult {
@@ -33,9 +33,9 @@ pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, ha
     if object_meta::text(&eviction, "name") != target.name {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
-    // Before the budget is charged: who may not evict the pod is not to use up what others may.
+    // Admission runs before the budget is charged, so that a denied eviction does not use it up.
     pipeline.admission.admit_unstored(Admission::request(context, target, Operation::Create, parameters.dry_run), eviction).await?;
-    // By this a Job's policy tells a drained node from a failure of its own.
+    // A Job's pod failure policy uses this to tell a node drain from a failure of the workload.
     deletion.condition =
         Some(json!({"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting"}));
     let (target, may_pin, mut tries) = (Target { subresource: "", ..target }, deletion.resource_version.is_none(), 1..MAX_ATTEMPTS);
@@ -45,7 +45,7 @@ pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, ha
         let uncharged = if needs_budget(pod.value()) { charge(pipeline, context, &pod, parameters.dry_run).await? } else { None };
         let is_starting = pod.value()["status"]["phase"] == "Pending" && !object_meta::is_terminating(pod.value());
         if may_pin {
-            // By now the pod may be ready, and would have to be charged.
+            // An uncharged pod may become ready meanwhile, so delete only this revision.
             deletion.resource_version = (uncharged.is_some() || is_starting).then(|| pod.revision().to_string());
         }
         match (delete_object(pipeline, context, target, &deletion).await, uncharged) {
@@ -56,12 +56,12 @@ pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, ha
     }
 }
 
-/// A pod that does not run, or is going already, disturbs nobody by leaving.
+/// A pod that is not running, or is already terminating, needs no budget.
 fn needs_budget(pod: &Value) -> bool {
     !object_meta::is_terminating(pod) && !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed" | "Pending"))
 }
 
-/// Whether the budget lets the pod go for nothing: one that is not ready is none of the healthy ones that are counted.
+/// Whether the budget lets an unready pod go without a charge, since it is not among the healthy pods.
 fn allows_unhealthy(budget: &Value, pod: &Value) -> bool {
     let is_ready = |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
     if pod["status"]["conditions"].as_array().into_iter().flatten().any(is_ready) {
@@ -71,7 +71,7 @@ fn allows_unhealthy(budget: &Value, pod: &Value) -> bool {
     budget["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow" || (current >= desired && desired > 0)
 }
 
-/// Takes one disruption from the budget that covers the pod, or answers the name of the budget if it spares the pod.
+/// Takes one disruption from the budget that covers the pod. Returns the budget's name if it lets the pod go uncharged.
 async fn charge(pipeline: &WritePipeline, context: &RequestContext, pod: &Object, dry_run: bool) -> Result<Option<String>, Status> {
     let Some(budgets) = pipeline.storage.any_version("policy", "poddisruptionbudgets") else { return Ok(None) };
     let query = ListQuery { namespace: Some(pod.namespace().to_owned()), ..ListQuery::default() };
@@ -99,7 +99,7 @@ async fn charge(pipeline: &WritePipeline, context: &RequestContext, pod: &Object
     pipeline.storage.registry.update(&budgets.stored, pod.namespace(), name, context.write_options(dry_run), change).await.map(|_| None)
 }
 
-/// The refusal of an eviction that would violate a budget. Clients repeat the request on their own if `retry_after_seconds` is not 0.
+/// The 429 for an eviction that would violate a budget. Clients retry on their own if `retry_after_seconds` is not 0.
 fn budget_violation(why: String, retry_after_seconds: u32) -> Status {
     let cause = StatusCause { reason: "DisruptionBudget".to_owned(), message: why, ..StatusCause::default() };
     let details = StatusDetails { causes: vec![cause], retry_after_seconds, ..StatusDetails::default() };
@@ -107,7 +107,7 @@ fn budget_violation(why: String, retry_after_seconds: u32) -> Status {
     Status::custom(429, Reason::TooManyRequests, message, Some(details))
 }
 
-/// The refusal while the disruption controller has yet to catch up. Upstream advises 10 seconds; the controller needs far less than one.
+/// The error while the disruption controller is behind. Upstream suggests 10 seconds; this controller needs far less than one.
 fn still_processing(budget: &str) -> Status {
     budget_violation(format!("The disruption budget {budget} is still being processed by the server."), 1)
 }
@@ -163,7 +163,7 @@ mod tests {
     const BUDGETS: &str = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
 
     #[tokio::test]
-    async fn an_eviction_is_for_the_pod_that_it_names() {
+    async fn an_eviction_must_name_the_pod_in_the_url() {
         let api = TestApi::start().await;
         api.create_pod("a", &json!({"phase": "Running"})).await;
         let name = "name in URL does not match name in Eviction object";
@@ -182,9 +182,9 @@ mod tests {
         api.stop().await;
     }
 
-    /// Kubelets evict their own pods. What one of them was refused for those of others had been charged all the same.
+    /// Admission lets a kubelet evict only its own pods.
     #[tokio::test]
-    async fn who_may_not_evict_a_pod_charges_no_budget() {
+    async fn a_denied_eviction_charges_no_budget() {
         let api = TestApi::start().await;
         api.create(BUDGETS, &json!({"metadata": {"name": "b"}, "spec": {"minAvailable": 1, "selector": {}}})).await;
         let status = json!({"observedGeneration": 9, "disruptionsAllowed": 1, "currentHealthy": 2, "desiredHealthy": 1});
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pod_that_is_not_ready_goes_as_its_budget_says() {
+    async fn unready_pods_follow_the_unhealthy_pod_eviction_policy() {
         let api = TestApi::start().await;
         api.create(BUDGETS, &json!({"metadata": {"name": "b"}, "spec": {"minAvailable": 1, "selector": {}}})).await;
         for (pod, ready, policy, healthy, expected) in [
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_is_charged_once_it_has_been_counted_and_while_it_lasts() {
+    fn a_budget_is_charged_only_if_it_is_current_and_allows_a_disruption() {
         let budget = |status: Value| {
             let metadata = json!({"name": "b", "namespace": "n", "generation": 2});
             disrupted(&Object::unstored(json!({"metadata": metadata, "status": status})).unwrap(), "a")

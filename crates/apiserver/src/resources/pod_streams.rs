@@ -1,4 +1,4 @@
-//! Logs, exec, attach and port-forward: handed on to the kubelet of the pod's node.
+//! Logs, exec, attach and port-forward, which are forwarded to the kubelet of the pod's node.
 
 use super::stream_translator;
 use super::stream_translator::Streams;
@@ -23,7 +23,7 @@ use tricorn_admission::Operation;
 use tricorn_meta::{FieldError, Reason, Status, Timestamp};
 use tricorn_registry::Registry;
 
-/// The pod's node and the container that is meant.
+/// Returns the pod, its node and the requested container.
 async fn locate(registry: &Registry, context: &RequestContext, handler: &ResourceHandler) -> Result<(Arc<Value>, String, String), Status> {
     let target = Target::new(handler, context);
     let pod = registry.read(&handler.stored, target.namespace, target.name).await?;
@@ -70,7 +70,7 @@ pub(super) async fn log(
     check_log_options(context)?;
     let (pod, node, container) = locate(registry, context, handler).await?;
     if node.is_empty() {
-        // A pod that is nowhere has written nothing.
+        // An unscheduled pod has no log.
         return http::Response::builder().status(StatusCode::NO_CONTENT).body(Body::empty()).map_err(Status::internal);
     }
     let metadata = &pod["metadata"];
@@ -83,11 +83,11 @@ pub(super) async fn log(
     if websocket::is_requested(&context.headers) {
         return log_over_websocket(&egress.stop, request, response.into_body()).await;
     }
-    // Text, whatever the node says that it is.
+    // Always plain text, whatever content type the node claims.
     http::Response::builder().header(CONTENT_TYPE, "text/plain").body(response.into_body()).map_err(Status::internal)
 }
 
-/// The same through a WebSocket: as bytes, or for browsers as text in base64.
+/// Sends a log over a WebSocket: as bytes, or for browsers as base64 text.
 async fn log_over_websocket(stop: &CancellationToken, request: Request<Body>, log: Body) -> HandlerResult {
     const BINARY: &str = "binary.k8s.io";
     const BASE64: &str = "base64.binary.k8s.io";
@@ -96,17 +96,17 @@ async fn log_over_websocket(stop: &CancellationToken, request: Request<Body>, lo
         return Err(Status::custom(
             403,
             Reason::Forbidden,
-            format!("a log is sent by the protocols {BINARY} and {BASE64}: offer one of them, or none"),
+            format!("unsupported WebSocket subprotocol for logs: offer {BINARY}, {BASE64} or none"),
             None,
         ));
     }
     let message = if protocol == Some(BASE64) { |chunk| Message::text(BASE64_STANDARD.encode(chunk)) } else { Message::Binary };
-    // Clients wait for a first message, however empty.
+    // Clients wait for a first message, even an empty one.
     let chunks = futures::stream::iter([Ok(Bytes::new())]).chain(log.into_data_stream());
     websocket::respond(stop, request, protocol, Body::from_stream(chunks), message).await
 }
 
-/// A node is trusted less than who asks: a client that followed its redirect would hand it a token.
+/// Forwards a request and rejects redirects. A node is less trusted than the client, which would send its token to the redirect's target.
 async fn forward_to_kubelet(egress: &Egress, kubelet: Upstream, path: &str, request: Request<Body>) -> HandlerResult {
     let response = egress.forward(kubelet, path, request, Some(RESPONSE_HEADER_TIMEOUT)).await?;
     if response.status().is_redirection() { Err(Status::internal("redirects forbidden")) } else { Ok(response) }
@@ -128,7 +128,7 @@ fn check_log_options(context: &RequestContext) -> Result<(), Status> {
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid("", "PodLogOptions", &context.info.name, errors)) }
 }
 
-/// What a kubelet says of a log that it cannot show, as a Status.
+/// Converts a kubelet's error response for a log into a Status.
 async fn kubelet_error(code: StatusCode, body: Body) -> Status {
     let message = axum::body::to_bytes(body, MAX_ERROR_BODY_BYTES).await.unwrap_or_default();
     let message = String::from_utf8_lossy(&message).trim().to_owned();
@@ -163,7 +163,7 @@ pub(super) async fn stream(
     handler: &ResourceHandler,
     request: Request<Body>,
 ) -> HandlerResult {
-    // Websockets begin with GET. Who may only read is not to run commands through them.
+    // A WebSocket handshake is a GET, but permission to read must not allow running commands.
     if context.info.verb == "get" {
         pipeline.authorization.authorize_create(context)?;
     }
@@ -205,7 +205,7 @@ pub(super) async fn stream(
     }
 }
 
-/// They become part of the kubelet's path.
+/// Validates the ports, which become part of the kubelet's URL.
 fn check_ports(context: &RequestContext) -> Result<(), Status> {
     let lists = context.query.all("ports");
     let wrong = lists.iter().flat_map(|list| list.split(',')).find(|port| !port.is_empty() && port.parse::<u16>().is_err());
@@ -214,13 +214,13 @@ fn check_ports(context: &RequestContext) -> Result<(), Status> {
     Err(Status::bad_request(format!("cannot convert to []int32: strconv.ParseUint: parsing {port:?}: {why}")))
 }
 
-/// None is on unless it is asked for: client-go leaves out those that it does not want.
+/// All streams default to off, because client-go omits those that it does not want.
 fn streams(context: &RequestContext) -> Streams {
     let on = |name| context.query.flag(name);
     Streams { stdin: on("stdin"), stdout: on("stdout"), stderr: on("stderr"), tty: on("tty") }
 }
 
-/// The kubelet's names for the streams that are wanted, and the command.
+/// The kubelet's query for the requested streams and the command.
 fn stream_query(context: &RequestContext, wanted: Streams) -> String {
     let mut query = Serializer::new(String::new());
     let names = [(wanted.stdin, "input"), (wanted.stdout, "output"), (wanted.stderr, "error"), (wanted.tty, "tty")];
@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_node_sends_nobody_elsewhere_and_answers_for_no_other() {
+    async fn kubelet_redirects_and_wrong_node_names_are_rejected() {
         use crate::testing::{TestApi, within};
         let tls = Arc::new(tricorn_pki::unverified_client_config().unwrap());
         let api = TestApi::start().await;

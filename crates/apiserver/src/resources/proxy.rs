@@ -9,14 +9,14 @@ use http::header::{HeaderValue, LOCATION, UPGRADE};
 use http::{Method, Request, Response, StatusCode};
 use tricorn_meta::Status;
 
-/// nodes/proxy, pods/proxy, services/proxy.
+/// Forwards the request to the node, pod or Service that its path names.
 pub(super) async fn serve(egress: &Egress, context: &RequestContext, handler: &ResourceHandler, request: Request<Body>) -> HandlerResult {
     let upstream = resolve(egress, Target::new(handler, context)).await?;
     let (path, rest) = (context.info.path.as_str(), context.info.rest.as_str());
     let query = if context.query.raw.is_empty() { String::new() } else { format!("?{}", context.query.raw) };
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     if rest.is_empty() && is_read && !request.headers().contains_key(UPGRADE) {
-        // Without its slash, the links of the page would lead away from the proxy.
+        // Without the trailing slash, the page's relative links would leave the proxy.
         let moved = Response::builder().status(StatusCode::MOVED_PERMANENTLY).header(LOCATION, format!("{path}/{query}").into_bytes());
         return moved.body(Body::empty()).map_err(Status::internal);
     }
@@ -30,18 +30,18 @@ pub(super) async fn serve(egress: &Egress, context: &RequestContext, handler: &R
     Ok(response)
 }
 
-/// Where a redirect to another path of the other side's leads through the proxy at `prefix`; `None`: where it says.
+/// Rewrites a redirect within the upstream so that it goes through the proxy at `prefix`. Returns `None` to leave it unchanged.
 fn redirected(prefix: &str, authority: &str, location: &str) -> Option<String> {
     let own = ["http:", "https:", ""].into_iter().find_map(|scheme| location.strip_prefix(scheme)?.strip_prefix(authority));
     let path = own.unwrap_or(location);
     if !path.starts_with('/') || path.starts_with("//") {
         return None;
     }
-    // Some know that they are behind a proxy, and where.
+    // Some backends know their proxy prefix and include it.
     Some(if path.starts_with(prefix) { path.to_owned() } else { format!("{prefix}{path}") })
 }
 
-/// `[scheme:]name[:port]`, as proxy paths have it of a `kind`.
+/// Parses the `[scheme:]name[:port]` of a proxy path. `kind` is for the error message.
 fn split<'a>(kind: &str, asked: &'a str) -> Result<(bool, &'a str, &'a str), Status> {
     let parts = match *asked.split(':').collect::<Vec<_>>() {
         [scheme @ ("https" | "http" | ""), name, port] => Some((scheme == "https", name, port)),
@@ -90,10 +90,10 @@ pub(super) mod tests {
     use tokio_rustls::TlsAcceptor;
     use tricorn_pki::{Authorities, Authority, ClientAuth, Profile, RotatingIdentity, server_config};
 
-    /// Answers one request, over TLS by an authority that nobody knows, with a redirect to `/login`; what was asked.
+    /// Answers one request with a redirect to `/login`, over TLS with an unknown CA. Returns the request's head.
     pub(in crate::resources) async fn redirect_one(listener: TcpListener) -> String {
         let (now, day) = (SystemTime::now(), Duration::from_hours(24));
-        let authority = Authority::create("nobody", now, day).unwrap();
+        let authority = Authority::create("unknown", now, day).unwrap();
         let identity = authority.issue(&Profile::server("pod", vec!["pod".to_owned()], day), now).unwrap();
         let clients = ClientAuth::Optional(Authorities::new(authority.certificate_pem()).unwrap());
         let config = server_config(RotatingIdentity::new(&identity).unwrap(), &clients, &["http/1.1"]).unwrap();
@@ -109,11 +109,11 @@ pub(super) mod tests {
     }
 
     #[tokio::test]
-    async fn a_pod_that_signs_for_itself_gets_the_path_as_it_was_sent() {
+    async fn a_self_signed_backend_gets_the_undecoded_path() {
         let api = TestApi::start().await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        // No client could write this address.
+        // Validation would reject this address, so write it to the registry directly.
         let address = json!({"ip": "127.0.0.1", "targetRef": {"kind": "Pod", "namespace": "default", "name": "a"}});
         api.create_pod("a", &json!({"podIP": "127.0.0.1"})).await;
         let behind = json!({"metadata": {"name": "a"}, "subsets": [{"addresses": [address], "ports": [{"port": port}]}]});
@@ -131,7 +131,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test]
-    async fn who_wants_a_stream_is_not_sent_elsewhere() {
+    async fn an_upgrade_request_is_not_redirected() {
         let api = TestApi::start().await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (port, tls) = (listener.local_addr().unwrap().port(), Some(Arc::new(tricorn_pki::unverified_client_config().unwrap())));
@@ -148,7 +148,7 @@ pub(super) mod tests {
     }
 
     #[tokio::test]
-    async fn a_pod_leads_to_nothing_that_only_the_server_reaches() {
+    async fn host_local_pod_addresses_are_rejected() {
         let api = TestApi::start().await;
         let addresses =
             [("10.42.0.2", 301), ("fd00::2", 301), ("127.0.0.1", 400), ("169.254.169.254", 400), ("0.0.0.0", 400), ("::1", 400)];
@@ -166,7 +166,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn redirects_of_the_other_side_stay_behind_the_proxy() {
+    fn backend_redirects_stay_behind_the_proxy() {
         for (location, expected) in [
             ("/login?a=//b", Some("/p/login?a=//b")),
             ("http://10.0.0.2:80/login", Some("/p/login")),

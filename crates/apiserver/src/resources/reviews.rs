@@ -1,4 +1,4 @@
-//! Questions that are posted like objects and answered at once: may this be done, whose token is this, who am I.
+//! The authentication and authorization reviews. They are created like objects, evaluated at once and never stored.
 
 mod access;
 mod identity;
@@ -14,7 +14,7 @@ use http::{Request, StatusCode};
 use serde_json::json;
 use tricorn_meta::Status;
 
-/// Whether a resource is such a question.
+/// Whether the resource is a review.
 pub(crate) fn is_review(group: &str, resource: &str) -> bool {
     matches!(
         (group, resource),

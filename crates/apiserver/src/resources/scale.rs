@@ -1,4 +1,4 @@
-//! The Scale of what has replicas, in one shape for all kinds.
+//! The `scale` subresource of built-in and custom resources.
 
 use crate::blocking;
 use crate::codec::decode::{Document, cannot_be_handled};
@@ -43,10 +43,10 @@ pub(crate) async fn serve(
     }
 }
 
-/// What a client sends to change a scale.
+/// The body of a write to a Scale.
 enum ScaleUpdate {
     Whole(Document),
-    /// With what there is to complain of its fields.
+    /// With the field errors of the patch document.
     Patch(Patch, Vec<String>),
 }
 
@@ -78,14 +78,14 @@ async fn write(pipeline: &WritePipeline, context: &RequestContext, target: Targe
         }
         Ok(Some(new))
     };
-    // A scale is a change of the object's spec, made under another name.
+    // Scaling is an ordinary update of the object's spec.
     let plain = Target { subresource: "", ..target };
-    let write = Write { owners: ManagedFields::Recorded, ..Write::new(context, plain, &parameters) };
+    let write = Write { managed_fields: ManagedFields::Recorded, ..Write::new(context, plain, &parameters) };
     let object = pipeline.update_object(write, make).await?;
     respond::unstored(context, target.handler, StatusCode::OK, &scale(paths, object.value()))
 }
 
-/// The scale after the change, with its owners.
+/// The Scale after the update or patch, with its `managedFields`.
 fn updated_scale(
     context: &RequestContext,
     target: Target<'_>,
@@ -131,16 +131,16 @@ fn updated_scale(
 }
 
 fn scale_node() -> Result<Node<'static>, Status> {
-    definitions().node(&definition_name("autoscaling", "v1", "Scale")).ok_or_else(|| Status::internal("there is no type of scales"))
+    definitions().node(&definition_name("autoscaling", "v1", "Scale")).ok_or_else(|| Status::internal("the Scale schema is missing"))
 }
 
-/// Checks that a whole document is a scale of the object that the URL names.
+/// Checks that a complete document is the Scale of the object in the URL.
 fn check_target(target: Target<'_>, scale: &Value) -> Result<(), Status> {
     check_named(target, scale)?;
     check_kind_and_location(target, scale)
 }
 
-/// The same for one that need not say its name.
+/// Like [`check_target`], but the name may be missing.
 fn check_kind_and_location(target: Target<'_>, scale: &Value) -> Result<(), Status> {
     let sent = GroupVersionKind::of(scale);
     if !sent.kind.is_empty() && (sent.kind != "Scale" || sent.api_version() != "autoscaling/v1") {
@@ -154,7 +154,7 @@ fn check_kind_and_location(target: Target<'_>, scale: &Value) -> Result<(), Stat
     check_namespace(target, scale)
 }
 
-/// Takes out what a scale does not know, and says why it cannot be read. `lines` and `complaints` are what there is to say of the document.
+/// Prunes and type-checks a Scale, and reports its field errors along with `lines` and `field_errors`. An error is the bare reason.
 fn read(
     context: &RequestContext,
     parameters: &WriteParameters,
@@ -172,7 +172,7 @@ fn read(
 
 fn apply_to(target: Target<'_>, paths: &ScalePaths, new: &mut Value, after: &Value) -> Result<(), Status> {
     let replicas = after["spec"]["replicas"].as_i64().unwrap_or(0);
-    // Of a custom kind it is the object that is refused.
+    // For a custom resource, the object's own validation checks the replicas.
     let errors = if target.handler.is_builtin() { kinds::validate_scale(after) } else { Vec::new() };
     if !errors.is_empty() {
         return Err(Status::invalid("autoscaling", "Scale", target.name, errors));
@@ -217,7 +217,7 @@ fn scale(paths: &ScalePaths, object: &Value) -> Value {
     scale
 }
 
-/// A selector as text: of the object form, of a plain map of labels, or as it is.
+/// Formats a selector, which may be a LabelSelector, a map of labels or already a string.
 fn selector_text(selector: &Value) -> String {
     if let Some(text) = selector.as_str() {
         return text.to_owned();
@@ -252,7 +252,7 @@ mod tests {
     const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_scale_is_read_like_any_object() {
+    async fn a_scale_gets_field_validation_like_any_object() {
         let api = TestApi::start().await;
         let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
         let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template});
@@ -260,9 +260,9 @@ mod tests {
         let one = format!("{DEPLOYMENTS}/d/scale?fieldValidation=Strict");
         let strange = json!({"metadata": {"name": "d"}, "spec": {"replicas": 1, "strange": 1}});
         let wrong = json!({"metadata": {"name": "d"}, "spec": {"replicas": "many"}});
-        let of_strange = "strict decoding error: unknown field \"spec.strange\"";
-        let of_wrong = "json: cannot unmarshal string into Go struct field ScaleSpec.spec.replicas of type int32";
-        for (document, words) in [(&strange, of_strange), (&wrong, of_wrong)] {
+        let unknown_error = "strict decoding error: unknown field \"spec.strange\"";
+        let type_error = "json: cannot unmarshal string into Go struct field ScaleSpec.spec.replicas of type int32";
+        for (document, words) in [(&strange, unknown_error), (&wrong, type_error)] {
             for ((code, err), expected) in [(api.patch(&one, document).await, 422), (api.put(&one, document).await, 400)] {
                 assert!(code == expected && err["message"].as_str().is_some_and(|text| text.ends_with(words)), "{code} {err}");
             }

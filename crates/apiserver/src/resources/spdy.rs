@@ -1,4 +1,4 @@
-//! As much of SPDY/3.1 as a client needs that runs a command through a kubelet: it opens streams, and bytes go both ways.
+//! The subset of SPDY/3.1 that a client needs to run a command through a kubelet: opening streams and exchanging data.
 
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -11,25 +11,26 @@ const SYN_STREAM: u8 = 1;
 const SYN_REPLY: u8 = 2;
 const RST_STREAM: u8 = 3;
 const PING: u8 = 6;
-/// A control frame with more than this is no honest one.
+/// The size limit of a control frame.
 const MAX_CONTROL_FRAME_BYTES: u32 = 64 << 10;
 
-/// What a frame's head says; the payload of data follows it.
+/// A frame's header. The payload of a data frame follows it on the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Frame {
-    /// So many bytes for a stream, and whether they are its last.
+    /// `length` bytes for a stream, and whether they are its last.
     Data { stream: u32, length: u32, last: bool },
-    /// The other side has taken a stream.
+    /// The peer accepted a stream.
     Accepted(u32),
-    /// The other side has dropped a stream.
+    /// The peer reset a stream.
     Reset(u32),
-    /// To be sent back as it is.
+    /// A ping, to be echoed.
     Ping(u32),
-    /// Nothing that matters here.
+    /// Any other control frame.
     Other,
 }
 
-/// Opens stream `id` for what Kubernetes calls `kind`. Headers are one deflated text over all streams, which begins with the first.
+/// The frame that opens stream `id` with the Kubernetes stream type `kind`. The headers of all streams form one zlib stream, which the
+/// `first` frame starts.
 pub(super) fn open(id: u32, kind: &str, first: bool) -> Vec<u8> {
     let mut headers = 1_u32.to_be_bytes().to_vec();
     for word in ["streamtype", kind] {
@@ -40,10 +41,10 @@ pub(super) fn open(id: u32, kind: &str, first: bool) -> Vec<u8> {
     // No parent, no priority, no slot.
     payload.extend([0; 6]);
     if first {
-        // zlib's head, without a dictionary.
+        // The zlib header, without a dictionary.
         payload.extend([0x78, 0x01]);
     }
-    // A stored block, and an empty one that has it flushed.
+    // A stored block, then an empty one as a sync flush.
     let length = u16::try_from(headers.len()).unwrap_or_default();
     payload.push(0);
     payload.extend(length.to_le_bytes());
@@ -53,7 +54,7 @@ pub(super) fn open(id: u32, kind: &str, first: bool) -> Vec<u8> {
     control(SYN_STREAM, &payload)
 }
 
-/// Bytes for a stream; `last` closes our half of it.
+/// A data frame. `last` closes our half of the stream.
 pub(super) fn data(stream: u32, bytes: &[u8], last: bool) -> Vec<u8> {
     let mut frame = stream.to_be_bytes().to_vec();
     frame.extend(sized(if last { FIN } else { 0 }, bytes.len()));
@@ -61,7 +62,7 @@ pub(super) fn data(stream: u32, bytes: &[u8], last: bool) -> Vec<u8> {
     frame
 }
 
-/// The answer to a ping.
+/// The reply to a ping.
 pub(super) fn pong(id: u32) -> Vec<u8> {
     control(PING, &id.to_be_bytes())
 }
@@ -78,7 +79,7 @@ fn sized(flags: u8, length: usize) -> [u8; 4] {
     (u32::from(flags) << 24 | (u32::try_from(length).unwrap_or_default() & 0xff_ffff)).to_be_bytes()
 }
 
-/// Reads a frame, or of data the head alone. `None`: the connection has ended.
+/// Reads a control frame, or the header of a data frame. Returns `None` at the end of the connection.
 pub(super) async fn read(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Frame>> {
     let head = match from.read_u32().await {
         Ok(head) => head,
@@ -110,9 +111,9 @@ mod tests {
     use super::*;
     use flate2::{Decompress, FlushDecompress};
 
-    /// The headers are what zlib makes of both streams' frames, one after the other.
+    /// Inflating both frames in order must yield their headers.
     #[test]
-    fn streams_are_opened_in_one_deflated_text() {
+    fn stream_headers_form_one_zlib_stream() {
         let mut zlib = Decompress::new(true);
         for (id, kind, first) in [(1, "error", true), (3, "stdin", false)] {
             let frame = open(id, kind, first);
@@ -144,7 +145,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn spoilt_frames_are_read_to_their_end_or_refused(corruptions in proptest::collection::vec((0..80_usize, 0..=u8::MAX), 0..6), end in 0..80_usize) {
+        fn corrupt_frames_are_consumed_or_rejected(corruptions in proptest::collection::vec((0..80_usize, 0..=u8::MAX), 0..6), end in 0..80_usize) {
             let mut sent = [control(SYN_REPLY, &[0; 6]), pong(2), data(3, b"", true), open(1, "error", true)].concat();
             corruptions.into_iter().for_each(|(at, byte)| sent[at] = byte);
             let (mut from, mut frames) = (&sent[..end], 0);

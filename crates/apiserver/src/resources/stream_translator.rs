@@ -1,4 +1,4 @@
-//! Streams for clients whose WebSockets say more than a runtime understands. Kubelets and runtimes are spoken to in SPDY, which all of them know.
+//! Translates a client's WebSocket streams to SPDY, which every kubelet and container runtime speaks.
 
 use super::spdy;
 use super::spdy::Frame;
@@ -22,11 +22,11 @@ use tokio::sync::mpsc;
 use tricorn_client::streams::say;
 use tricorn_meta::Status;
 
-/// Version 5 of the channel protocol is version 4 and the word that a channel ends.
+/// Version 5 of the channel protocol adds a message that closes a channel.
 const CHANNELS: &str = "v5.channel.k8s.io";
-/// What runtimes call the same thing in SPDY.
+/// The equivalent SPDY protocol.
 const STREAMS: &str = "v4.channel.k8s.io";
-/// Before the name of a protocol that is spoken in SPDY inside of a WebSocket.
+/// The prefix of a subprotocol that tunnels SPDY through a WebSocket.
 const TUNNELLED: &str = "SPDY/3.1+";
 const PROTOCOL_VERSION: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 
@@ -35,19 +35,19 @@ const STDOUT: u8 = 1;
 const STDERR: u8 = 2;
 const ERROR: u8 = 3;
 const RESIZE: u8 = 4;
-/// Says that the channel in the next byte has ended.
+/// Closes the channel named in the next byte.
 const CLOSE: u8 = 255;
 
-/// A message of a client's.
+/// The size limit of a client's message.
 const MAX_MESSAGE_BYTES: usize = 32 << 20;
-/// What is passed on at a time.
+/// How much is forwarded at a time.
 const CHUNK_BYTES: usize = 32 << 10;
-/// What a runtime may say of how a command ended.
+/// The size limit of the runtime's exit status.
 const MAX_EXIT_STATUS_BYTES: usize = 64 << 10;
-/// A runtime takes all streams within this time.
+/// How long the runtime may take to accept all streams.
 const STREAM_SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The streams of a command that a client wants.
+/// The streams that a client requests.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Streams {
     pub stdin: bool,
@@ -57,7 +57,7 @@ pub(super) struct Streams {
 }
 
 impl Streams {
-    /// The channels, and what they are called, in the order in which runtimes expect them.
+    /// The channels and their SPDY stream types, in the order that runtimes expect.
     fn channels(self) -> Vec<(u8, &'static str)> {
         let all = [
             (ERROR, "error", true),
@@ -71,28 +71,28 @@ impl Streams {
     }
 }
 
-/// Whether the client wants channels that can end one by one.
+/// Whether the client offers version 5 of the channel protocol.
 pub(super) fn wants_channels(headers: &HeaderMap) -> bool {
     offered(headers).any(|protocol| protocol == CHANNELS)
 }
 
-/// The protocols that the client wants to speak in SPDY inside of its WebSocket.
+/// The protocols that the client offers for SPDY tunnelled through its WebSocket.
 pub(super) fn tunnelled(headers: &HeaderMap) -> Vec<String> {
     let inner = offered(headers).filter_map(|protocol| protocol.strip_prefix(TUNNELLED));
     inner.filter(|protocol| protocol.ends_with(".k8s.io")).map(str::to_owned).collect()
 }
 
-/// Asks a kubelet for a connection that speaks SPDY.
+/// Asks a kubelet to upgrade a connection to SPDY.
 async fn dial(egress: &Egress, upstream: &Upstream, path: &str, protocols: &[impl AsRef<str>]) -> Result<Response<Incoming>, Status> {
     let mut request = Request::post(path).header(CONNECTION, "Upgrade").header(UPGRADE, "SPDY/3.1");
     for protocol in protocols {
         request = request.header(PROTOCOL_VERSION, protocol.as_ref());
     }
-    let request = request.body(Body::empty()).map_err(|error| Status::bad_request(format!("proxy to {path}: {error}")))?;
+    let request = request.body(Body::empty()).map_err(|error| Status::bad_request(format!("invalid proxy path {path}: {error}")))?;
     egress.send(upstream, request, Some(RESPONSE_HEADER_TIMEOUT)).await
 }
 
-/// Ports of a pod, for a client that speaks SPDY inside of its WebSocket: what is inside passes unchanged.
+/// Serves port-forward for a client that tunnels SPDY through a WebSocket. The tunnelled bytes pass unchanged.
 pub(super) async fn tunnel(
     egress: &Egress,
     upstream: Upstream,
@@ -112,13 +112,13 @@ pub(super) async fn tunnel(
         until_cancelled(stop, async move {
             let carried = async { copy_both_ways(socket, backend.await.map_err(io::Error::other)?).await };
             if let Err(error) = carried.await {
-                tracing::debug!(%error, "a tunnel broke");
+                tracing::debug!(%error, "port-forward tunnel failed");
             }
         })
     }))
 }
 
-/// Copies both ways until the kubelet has said everything, or the client has gone.
+/// Copies in both directions until the kubelet closes or the client disconnects.
 async fn copy_both_ways(socket: WebSocket, kubelet: Upgraded) -> io::Result<()> {
     let (mut client, mut messages) = socket.split();
     let (mut from, mut to) = tokio::io::split(TokioIo::new(kubelet));
@@ -126,7 +126,7 @@ async fn copy_both_ways(socket: WebSocket, kubelet: Upgraded) -> io::Result<()> 
         let mut is_writable = true;
         while let Some(Ok(message)) = messages.next().await {
             match message {
-                // Who takes no more may still have something to say, which the other direction hears.
+                // After a failed write, go on: the other direction may still have output.
                 Message::Binary(bytes) => is_writable = is_writable && say(&mut to, &bytes).await.is_ok(),
                 Message::Close(_) => break,
                 _ => {}
@@ -137,7 +137,7 @@ async fn copy_both_ways(socket: WebSocket, kubelet: Upgraded) -> io::Result<()> 
     let to_client = async {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
-            // A kubelet that died says no last word; its client is told that nothing follows all the same.
+            // A read error counts as the end, so that the client gets a close frame even if the kubelet died.
             let length = from.read(&mut chunk).await.unwrap_or(0);
             if length == 0 {
                 return client.send(closing()).await.map_err(io::Error::other);
@@ -153,13 +153,13 @@ async fn copy_both_ways(socket: WebSocket, kubelet: Upgraded) -> io::Result<()> 
     ended
 }
 
-/// What a kubelet says instead of speaking SPDY.
+/// The error for a kubelet that did not upgrade.
 async fn upgrade_error(response: Response<Incoming>) -> Status {
     let message = axum::body::to_bytes(Body::new(response.into_body()), MAX_ERROR_BODY_BYTES).await.unwrap_or_default();
     Status::internal(format!("unable to upgrade connection: {}", String::from_utf8_lossy(&message).trim()))
 }
 
-/// A command in a container, for a client whose channels can end one by one. Whatever goes wrong from here on is said on the channel for errors.
+/// Serves exec or attach for a client of channel protocol version 5. After the handshake, failures are reported on the error channel.
 pub(super) async fn command(
     egress: &Arc<Egress>,
     upstream: Upstream,
@@ -173,7 +173,7 @@ pub(super) async fn command(
         let stop = egress.stop.child_token();
         until_cancelled(stop, async {
             if let Err(error) = translate(&egress, &upstream, &path, wanted, socket).await {
-                tracing::debug!(%error, "a client left its command");
+                tracing::debug!(%error, "client disconnected from an exec or attach session");
             }
         })
         .await;
@@ -191,7 +191,7 @@ type Client = SplitSink<WebSocket, Message>;
 
 async fn translate(egress: &Egress, upstream: &Upstream, path: &str, wanted: Streams, socket: WebSocket) -> Result<(), axum::Error> {
     let (mut client, mut messages) = socket.split();
-    // Clients wait for a first message, however empty.
+    // Clients wait for a first message, even an empty one.
     let first =
         [(wanted.stdout, STDOUT), (wanted.stderr, STDERR)].into_iter().find(|(is_on, _)| *is_on).map_or(ERROR, |(_, channel)| channel);
     client.send(on_channel(first, b"")).await?;
@@ -208,7 +208,7 @@ async fn translate(egress: &Egress, upstream: &Upstream, path: &str, wanted: Str
     Ok(())
 }
 
-/// A runtime that runs a command, and its streams: the first is 1, the next 3, and so on.
+/// The SPDY connection to a container runtime. Its streams have the IDs 1, 3, 5 and so on, in the order of `channels`.
 struct Runtime {
     from: ReadHalf<TokioIo<Upgraded>>,
     to: WriteHalf<TokioIo<Upgraded>>,
@@ -225,11 +225,13 @@ impl Runtime {
         let (from, to) = tokio::io::split(TokioIo::new(upgraded));
         let mut runtime = Self { from, to, channels: Vec::new() };
         let opened = tokio::time::timeout(STREAM_SETUP_TIMEOUT, runtime.open(wanted)).await;
-        opened.map_err(|_| Status::internal("the runtime did not take its streams in time"))?.map_err(Status::internal)?;
+        opened
+            .map_err(|_| Status::internal("timed out waiting for the container runtime to accept the streams"))?
+            .map_err(Status::internal)?;
         Ok(runtime)
     }
 
-    /// Opens the streams, and waits until all are taken: what comes before that is dropped by some runtimes.
+    /// Opens the streams and waits until all are accepted. Some runtimes drop data that arrives earlier.
     async fn open(&mut self, wanted: Streams) -> io::Result<()> {
         let mut frames = Vec::new();
         for (index, (channel, kind)) in wanted.channels().into_iter().enumerate() {
@@ -243,7 +245,7 @@ impl Runtime {
                 Some(Frame::Accepted(_)) => missing -= 1,
                 Some(Frame::Ping(id)) => say(&mut self.to, &spdy::pong(id)).await?,
                 Some(Frame::Other) => {}
-                _ => return Err(io::Error::other("the runtime did not take its streams")),
+                _ => return Err(io::Error::other("the container runtime did not accept the streams")),
             }
         }
         Ok(())
@@ -254,7 +256,7 @@ impl Runtime {
         u32::try_from(index * 2 + 1).ok()
     }
 
-    /// Carries everything both ways. The answer is what the runtime says of how the command ended; `None`: the client has left before.
+    /// Relays both directions. Returns the command's exit status, or `None` if the client left first.
     async fn relay(mut self, client: &mut Client, messages: &mut SplitStream<WebSocket>) -> Result<Option<Vec<u8>>, axum::Error> {
         let (stdin, resize) = (self.stream(STDIN), self.stream(RESIZE));
         let Self { from, to, channels } = &mut self;
@@ -266,7 +268,7 @@ impl Runtime {
     }
 }
 
-/// What the client says goes to the runtime, and so do the answers to its pings. Ends with the client.
+/// Forwards the client's messages, and the replies to pings, to the runtime until the client disconnects.
 async fn to_backend(
     messages: &mut SplitStream<WebSocket>,
     mut pings: mpsc::Receiver<u32>,
@@ -278,7 +280,7 @@ async fn to_backend(
         let message = tokio::select! {
             message = messages.next() => message,
             Some(id) = pings.recv() => {
-                // Where this cannot be written, nothing more will be read.
+                // If this write fails, the read side ends too.
                 drop(say(to, &spdy::pong(id)).await);
                 continue;
             }
@@ -301,7 +303,7 @@ async fn to_backend(
             rest.chunks(CHUNK_BYTES).map(|chunk| spdy::data(stream, chunk, false)).collect()
         };
         for frame in frames {
-            // A runtime that reads no more has something to say of it, which the other direction hears.
+            // If the runtime stops reading, its error arrives through the other direction.
             if say(to, &frame).await.is_err() {
                 break;
             }
@@ -309,7 +311,7 @@ async fn to_backend(
     }
 }
 
-/// What the runtime says goes to the client, but for its last word, which is the answer. Fails when the client does not listen.
+/// Forwards the runtime's output to the client, and returns the exit status from the error stream. Fails if the client is gone.
 async fn to_client(
     from: &mut ReadHalf<TokioIo<Upgraded>>,
     pinged: &mpsc::Sender<u32>,
@@ -350,14 +352,14 @@ async fn to_client(
                 }
             }
             Frame::Reset(stream) => open.retain(|one| Some(*one) != channel_of(stream)),
-            // No waiting for the other direction: a command may take no more input until its output has been taken.
+            // Never block on the other direction: a command may not read more input until its output has been read.
             Frame::Ping(id) => drop(pinged.try_send(id)),
             Frame::Accepted(_) | Frame::Other => {}
         }
     }
     if exit_status.is_empty() {
         let why = broken.map_or_else(String::new, |error| format!(": {error}"));
-        let missing = Status::internal(format!("the runtime did not say how the command ended{why}"));
+        let missing = Status::internal(format!("the container runtime did not report the command's exit status{why}"));
         exit_status = missing.to_json().to_string().into_bytes();
     }
     Ok(exit_status)

@@ -1,4 +1,4 @@
-//! serviceaccounts/token: a signed token for a service account, bound to a pod, secret or node.
+//! `serviceaccounts/token`: issues a service account token, optionally bound to a pod, Secret or node.
 
 use crate::codec::{decode, respond};
 use crate::context::RequestContext;
@@ -68,7 +68,7 @@ pub(super) async fn serve(
         kubernetes: bound,
     };
     let token = issuer.key.sign(&claims).map_err(|error| Status::internal(format_args!("failed to sign a token: {error}")))?;
-    // Requests that are made with the token name it so, too.
+    // Requests made with the token carry the same credential ID.
     context.with_audit(|record| record.annotate("authentication.kubernetes.io/issued-credential-id", &format!("JTI={}", claims.jti)));
     review["apiVersion"] = json!("authentication.k8s.io/v1");
     review["kind"] = json!("TokenRequest");
@@ -92,7 +92,7 @@ fn check(target: Target<'_>, seconds: i64) -> Result<(), Status> {
     Err(Status::invalid("authentication.k8s.io", "TokenRequest", target.name, vec![error]))
 }
 
-/// Looks up what the token is to be bound to.
+/// Looks up the object that the token is bound to, and adds it to the claims.
 async fn bind(storage: &Storage, target: Target<'_>, wanted: &Value, claims: &mut KubernetesClaims) -> Result<(), Status> {
     if wanted.is_null() {
         return Ok(());

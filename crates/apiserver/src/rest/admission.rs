@@ -1,4 +1,4 @@
-//! How admission sees the cluster, and the rules that no plugin knows: no one may grant more than they hold.
+//! Admission: the plugin chain, quota charging, and the checks that are not plugins, such as RBAC escalation prevention.
 
 use crate::auth::Authorization;
 use crate::blocking;
@@ -57,27 +57,28 @@ impl Admission {
         Ok(request.object.unwrap_or_default())
     }
 
-    /// What the quotas of the namespace are charged for a write, to be stored with it, if they and the namespace are still what this server knows of them.
+    /// Charges the namespace's quotas for a write. The result goes into the write's transaction, which then commits only if the quotas and
+    /// the namespace are unchanged since this server read them.
     pub(crate) async fn charge(&self, request: &Request<'_>) -> Result<Beside, Status> {
         let charges = self.chain.charge(request, self).await?;
-        let mut beside = charges.turn.map_or_else(Beside::default, Beside::holding);
+        let mut extra_ops = charges.turn.map_or_else(Beside::default, Beside::holding);
         let revision = |object: &Value| object_meta::text(object, "resourceVersion").parse().unwrap_or(0);
         if let (Some(namespace), Some(handler)) = (&charges.namespace, self.storage.any_version("", "namespaces")) {
-            beside.unchanged(&handler.stored, "", request.namespace, revision(namespace));
+            extra_ops.unchanged(&handler.stored, "", request.namespace, revision(namespace));
         }
         if let (Some(as_of), Some(handler)) = (charges.as_of, self.storage.any_version("", "resourcequotas")) {
-            beside.none_newer(&handler.stored, request.namespace, as_of);
+            extra_ops.none_newer(&handler.stored, request.namespace, as_of);
             for quota in &charges.unsettled {
-                beside.unchanged(&handler.stored, request.namespace, object_meta::text(quota, "name"), revision(quota));
+                extra_ops.unchanged(&handler.stored, request.namespace, object_meta::text(quota, "name"), revision(quota));
             }
             for quota in &charges.quotas {
-                beside.put(&handler.stored, request.namespace, object_meta::text(quota, "name"), revision(quota), quota)?;
+                extra_ops.put(&handler.stored, request.namespace, object_meta::text(quota, "name"), revision(quota), quota)?;
             }
         }
-        Ok(beside)
+        Ok(extra_ops)
     }
 
-    /// What is wrong with an object only because of the namespace that it is in.
+    /// Returns an error if the object asks for DRA admin access in a namespace that lacks the label for it.
     pub(crate) async fn check_admin_access(
         &self,
         target: Target<'_>,
@@ -89,7 +90,7 @@ impl Admission {
         Ok(namespace.is_none_or(|namespace| namespace["metadata"]["labels"][ADMIN_ACCESS] != "true").then_some(error))
     }
 
-    /// Roles and bindings may only be written by those who hold what they grant.
+    /// Prevents privilege escalation: a user may write a role or binding only if they hold every permission that it grants.
     pub(super) async fn check_escalation(
         &self,
         context: &RequestContext,
@@ -101,7 +102,7 @@ impl Admission {
         if target.handler.group != "rbac.authorization.k8s.io" || !target.subresource.is_empty() || trusted {
             return Ok(());
         }
-        // A role and its binding are made one after the other, sooner than the authorizer hears of the first.
+        // Read the role from the store. A binding often follows its role sooner than the authorizer's watch delivers the role.
         let bound = match tricorn_authz::bound_role(&target.handler.kind, new) {
             Some((resource, namespace, name)) => self.get_fresh(&target.handler.group, resource, namespace, &name).await?,
             None => None,
@@ -110,7 +111,7 @@ impl Admission {
         grant.map_or(Ok(()), |grant| blocking::run(|| grant.confirm()))
     }
 
-    /// The objects of a namespace as the cache has them, and its revision.
+    /// Returns the cached objects of a namespace, and the cache's revision.
     async fn cached(&self, group: &str, resource: &str, namespace: &str) -> Result<(Vec<Arc<Object>>, i64), Status> {
         let Some(handler) = self.storage.any_version(group, resource) else { return Ok((Vec::new(), 0)) };
         let query =
@@ -178,7 +179,7 @@ mod tests {
         json!({"metadata": {"name": name}})
     }
 
-    /// A world with a quota of so many, which its controller has seen.
+    /// A server with a quota of `hard` ConfigMaps, whose status is filled in as the quota controller would.
     async fn limited(hard: &str) -> TestApi {
         let api = TestApi::start().await;
         let hard = json!({"configmaps": hard});
@@ -193,12 +194,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_made_is_charged_with_it_and_what_is_not_made_is_not() {
+    async fn quota_is_charged_atomically_and_only_for_created_objects() {
         let api = limited("2").await;
         let made = api.create(MAPS, &map("a")).await;
         let charged = quota(&api).await;
         assert_eq!(charged["status"]["used"]["configmaps"], "1");
-        // One revision: nobody ever sees one without the other.
+        // Both changes are one transaction.
         assert_eq!(charged["metadata"]["resourceVersion"], made["metadata"]["resourceVersion"]);
         assert_eq!(api.post(MAPS, &map("a")).await.0, 409);
         assert_eq!(api.post(&format!("{MAPS}?dryRun=All"), &map("b")).await.0, 201);
@@ -210,9 +211,9 @@ mod tests {
         api.stop().await;
     }
 
-    /// By the label, roles that others are bound to take over the rules.
+    /// A label can aggregate a role's rules into roles that other users are bound to.
     #[tokio::test]
-    async fn nobody_hands_on_by_a_label_what_they_do_not_hold() {
+    async fn labels_cannot_be_used_to_escalate() {
         const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
         let api = TestApi::start().await;
         let rule = json!({"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"]});
@@ -226,23 +227,23 @@ mod tests {
         api.stop().await;
     }
 
-    /// One that had just been started again did not know yet that there was a quota, and charged nothing.
+    /// A server whose cache lags does not know the new quota and would charge nothing.
     #[tokio::test]
-    async fn a_server_that_knows_less_than_it_needs_makes_nothing() {
+    async fn a_server_with_a_stale_cache_creates_nothing() {
         let api = TestApi::start().await;
         let namespaces = "/api/v1/namespaces";
-        api.create(namespaces, &json!({"metadata": {"name": "leaving"}})).await;
+        api.create(namespaces, &json!({"metadata": {"name": "deleted"}})).await;
         let lagging = api.another_server();
-        let maps = ["leaving", "default"].map(|namespace| format!("{namespaces}/{namespace}/configmaps"));
+        let maps = ["deleted", "default"].map(|namespace| format!("{namespaces}/{namespace}/configmaps"));
         for path in &maps {
             lagging.create(path, &map("before")).await;
         }
-        // From here on it hears of nothing.
+        // Freeze its caches.
         lagging.server.storage.registry.shutdown().await;
         let hard = json!({"configmaps": "1"});
         let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
         api.create("/api/v1/namespaces/default/resourcequotas", &quota).await;
-        assert_eq!(api.delete(&format!("{namespaces}/leaving")).await.0, 200);
+        assert_eq!(api.delete(&format!("{namespaces}/deleted")).await.0, 200);
         let after = map("after");
         for (code, response) in join_all(maps.iter().map(|path| lagging.post(path, &after))).await {
             assert_eq!((code, response["reason"].as_str()), (504, Some("Timeout")), "{response}");
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_place_is_taken_once_through_whichever_server() {
+    async fn quota_is_not_exceeded_across_servers() {
         let api = limited("5").await;
         let other = api.another_server();
         let names: Vec<Value> = (0..20).map(|number| map(&format!("m{number}"))).collect();
@@ -265,7 +266,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_quota_that_counts_itself_is_there_already() {
+    async fn recreating_a_quota_that_counts_itself_is_already_exists() {
         let (api, quotas) = (TestApi::start().await, "/api/v1/namespaces/default/resourcequotas");
         let hard = json!({"resourcequotas": "5"});
         let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
@@ -276,22 +277,27 @@ mod tests {
         api.stop().await;
     }
 
-    /// Each charge changes the quota. While a controller made pods, whatever else was written to the namespace was refused again and again.
+    /// Every charge updates the quota, so a controller that creates pods must not starve other writes to the namespace.
     #[tokio::test]
-    async fn a_write_goes_on_beside_a_quota_that_keeps_changing_but_not_beside_a_new_one() {
+    async fn a_write_retries_for_a_new_quota_but_not_for_a_charged_one() {
         let api = limited("100").await;
         let [maps, quotas] = ["configmaps", "resourcequotas"].map(|plural| api.server.storage.any_version("", plural).unwrap());
         let attempts = AtomicUsize::new(0);
-        let beside = || async {
-            let mut beside = Beside::default();
-            beside.none_newer(&quotas.stored, "default", api.server.pipeline.admission.cached("", "resourcequotas", "default").await?.1);
+        let extra_ops = || async {
+            let mut extra_ops = Beside::default();
+            extra_ops.none_newer(&quotas.stored, "default", api.server.pipeline.admission.cached("", "resourcequotas", "default").await?.1);
             match attempts.fetch_add(1, Ordering::Relaxed) {
                 1 => api.create("/api/v1/namespaces/default/resourcequotas", &map("new")).await,
                 attempt => api.create(MAPS, &map(&format!("charged-{attempt}"))).await,
             };
-            Ok(beside)
+            Ok(extra_ops)
         };
-        api.server.storage.registry.create_beside(&maps.stored, "default", "a", &map("a"), WriteOptions::default(), beside).await.unwrap();
+        api.server
+            .storage
+            .registry
+            .create_beside(&maps.stored, "default", "a", &map("a"), WriteOptions::default(), extra_ops)
+            .await
+            .unwrap();
         assert_eq!(attempts.into_inner(), 3);
         api.stop().await;
     }

@@ -1,4 +1,4 @@
-//! The options of each verb, read from the query or, for deletions, the body.
+//! The options of each verb, parsed from the query and, for deletions, from the body.
 
 use crate::context::RequestContext;
 use crate::http::Query;
@@ -7,7 +7,7 @@ use std::num::IntErrorKind;
 use tricorn_meta::{FieldError, FieldPath, Reason, Status};
 use tricorn_registry::{Continuation, Version};
 
-/// How unknown fields are met.
+/// How unknown and duplicate fields are handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FieldValidation {
     Ignore,
@@ -29,7 +29,7 @@ pub(crate) struct WriteParameters {
 const MAX_MANAGER_BYTES: usize = 128;
 
 impl WriteParameters {
-    /// Of what the server writes itself.
+    /// The options of the server's own writes.
     pub(crate) fn internal() -> Self {
         let field_manager = "kube-apiserver".to_owned();
         Self { dry_run: false, field_validation: FieldValidation::Ignore, field_manager, named_manager: true, force: false }
@@ -70,7 +70,7 @@ impl WriteParameters {
     }
 }
 
-/// What is wrong with the name of a field manager.
+/// Validates a field manager's name.
 fn manager_errors(name: &str) -> Vec<FieldError> {
     let path = FieldPath::new("fieldManager");
     let is_printable = |letter: char| letter == ' ' || !(letter.is_control() || letter.is_whitespace());
@@ -85,7 +85,7 @@ fn manager_errors(name: &str) -> Vec<FieldError> {
     errors
 }
 
-/// Whether a write is only to be tried, by all that was `said` of it.
+/// Whether the `dryRun` values ask for a dry run. Invalid values are added to `errors`.
 fn is_dry_run(given: &[String], errors: &mut Vec<FieldError>) -> bool {
     if given.iter().any(|value| value != "All") {
         errors.push(FieldError::not_supported(&FieldPath::new("dryRun"), given, &["All"]));
@@ -93,7 +93,7 @@ fn is_dry_run(given: &[String], errors: &mut Vec<FieldError>) -> bool {
     !given.is_empty()
 }
 
-/// The refusal of options of this kind.
+/// The error for invalid options of this kind.
 fn invalid_options(kind: &str, errors: Vec<FieldError>) -> Status {
     Status::invalid("meta.k8s.io", kind, "", errors)
 }
@@ -104,7 +104,7 @@ pub(crate) struct ListParameters {
     pub limit: usize,
     pub continuation: Option<Continuation>,
     pub bookmarks: bool,
-    /// `Some(true)`: begin the watch with the objects as they are.
+    /// `sendInitialEvents`: whether a watch starts with the existing objects.
     pub initial_events: Option<bool>,
     pub timeout_seconds: Option<u64>,
 }
@@ -123,14 +123,14 @@ impl ListParameters {
         let continuation = query.get("continue").map(Continuation::decode).transpose();
         let continuation = continuation.map_err(|why| Status::bad_request(format!("invalid continue token: {why}")))?;
         let initial_events = query.boolean("sendInitialEvents");
-        // Who takes whatever there is gets all of it, as from upstream's cache.
+        // As in upstream's watch cache, `resourceVersion=0` ignores the limit.
         let limit = if revision == Some(0) && continuation.is_none() { 0 } else { limit };
         if !watch && continuation.is_some() && revision.is_some_and(|revision| revision > 0) {
             return Err(Status::bad_request("specifying resource version is not allowed when using continue"));
         }
         let version = match (revision, matching) {
             (Some(revision), Some("Exact")) => Version::Exact(revision),
-            // A paged list without a match is exact, as it has been since pages exist.
+            // For backward compatibility, a paginated list without `resourceVersionMatch` is exact.
             (Some(revision), None) if limit > 0 && !watch && revision > 0 => Version::Exact(revision),
             _ => at_least(revision),
         };
@@ -145,7 +145,7 @@ impl ListParameters {
     }
 }
 
-/// A whole number of the query, if it is there. What is none is refused in the words of Go's reader.
+/// Parses an optional integer parameter. Errors have the text of Go's `strconv`.
 pub(crate) fn number(query: &Query, name: &str) -> Result<Option<i64>, Status> {
     let Some(text) = query.get(name) else { return Ok(None) };
     text.parse::<i64>().map(Some).map_err(|error| {
@@ -155,17 +155,17 @@ pub(crate) fn number(query: &Query, name: &str) -> Result<Option<i64>, Status> {
     })
 }
 
-/// How old the answer to the reading of one object may be. Other options of lists are not looked at, as upstream has it.
+/// The freshness that a get requires. As upstream, the other list options are ignored.
 pub(crate) fn get_version(query: &Query) -> Result<Version, Status> {
     revision(query).map(at_least).map_err(invalid_revision)
 }
 
-/// The refusal of a revision that is none, but for lists, which have one of their own.
+/// The error for an invalid `resourceVersion` in a get or watch. Lists have their own.
 fn invalid_revision(wrong: String) -> Status {
     Status::custom(422, Reason::Invalid, wrong, None)
 }
 
-/// An answer that is no older than this.
+/// The freshness that a `resourceVersion` without `resourceVersionMatch` requires.
 fn at_least(revision: Option<i64>) -> Version {
     match revision {
         None => Version::Latest,
@@ -182,7 +182,7 @@ fn revision(query: &Query) -> Result<Option<i64>, String> {
     revision.map(Some).ok_or_else(|| wrong().to_string())
 }
 
-/// What of the options of a list or a watch does not go together.
+/// Errors for conflicting options of a list or watch.
 fn list_errors(query: &Query, watch: bool) -> Vec<FieldError> {
     const EXACT: &str = "Exact";
     const NOT_OLDER: &str = "NotOlderThan";
@@ -231,17 +231,18 @@ pub(crate) enum Propagation {
 pub(crate) struct DeleteParameters {
     pub grace_seconds: Option<i64>,
     pub propagation: Option<Propagation>,
-    /// Whether `orphanDependents: false` was said, which is how clients asked for dependents to go before there were policies.
+    /// Whether the client sent `orphanDependents: false`, the legacy form of a cascading deletion.
     pub cascades: bool,
     pub uid: Option<String>,
     pub resource_version: Option<String>,
     pub dry_run: bool,
-    /// What the object's status says from the same moment on.
+    /// A condition to add to the object's status in the same write.
     pub condition: Option<Value>,
 }
 
 impl DeleteParameters {
-    /// Each from the body if that speaks of it, else from the query. Upstream passes over the query of a request with a body, be it a dry run.
+    /// Takes each option from the body if it is there, and otherwise from the query. Upstream ignores the query when there is a body, even
+    /// `dryRun`.
     pub(crate) fn parse(query: &Query, body: &Value) -> Result<Self, Status> {
         let grace_seconds = match body.get("gracePeriodSeconds").and_then(Value::as_i64) {
             None => number(query, "gracePeriodSeconds")?,
@@ -294,7 +295,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn who_reads_one_object_only_says_how_old_it_may_be() {
+    fn a_get_reads_only_the_resource_version() {
         for (query, expected) in [
             ("", Version::Latest),
             ("resourceVersion=0&resourceVersionMatch=Exact", Version::Any),
@@ -305,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_version_and_no_token_is_told_in_upstreams_words() {
+    fn invalid_versions_and_tokens_get_upstreams_errors() {
         let why = r#"resourceVersion: Invalid value: "x": strconv.ParseUint: parsing "x": invalid syntax"#;
         let of_list = |query: &str, watch: bool| ListParameters::parse(&Query::parse(query), watch).err().unwrap();
         for (err, code, expected) in [
@@ -319,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_told_in_upstreams_words() {
+    fn invalid_numbers_get_upstreams_errors() {
         for (query, words) in [
             ("limit=many", "strconv.ParseInt: parsing \"many\": invalid syntax"),
             ("limit=9223372036854775808&sendInitialEvents=true", "strconv.ParseInt: parsing \"9223372036854775808\": value out of range"),
@@ -333,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_of_whatever_there_is_are_whole() {
+    fn resource_version_zero_ignores_the_limit() {
         for (query, limit) in [
             ("limit=5", 5),
             ("limit=5&resourceVersion=7", 5),
@@ -346,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn options_of_lists_go_together_or_not() {
+    fn conflicting_list_options_are_rejected() {
         let needs = "resourceVersionMatch: Forbidden: sendInitialEvents requires setting resourceVersionMatch to NotOlderThan";
         for (watch, query, expected) in [
             (false, "resourceVersion=5&resourceVersionMatch=Exact", ""),
@@ -391,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn managers_have_names_that_can_be_read() {
+    fn field_manager_names_must_be_short_and_printable() {
         let long = "x".repeat(MAX_MANAGER_BYTES + 1);
         for (name, expected) in [
             ("", ""),
@@ -405,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn options_of_deletions_are_refused_in_upstreams_words() {
+    fn invalid_delete_options_get_upstreams_errors() {
         for (body, expected) in [
             (
                 json!({"propagationPolicy": "Never"}),

@@ -1,4 +1,7 @@
-//! The way of an object into the store: decode, prune, default, stamp, admit, validate, write. Every verb that writes goes through here.
+//! The write pipeline that every create, update, patch and apply goes through.
+//!
+//! The verb decodes and prunes the object. The pipeline then defaults and prepares it, records field ownership, runs the shared stages of
+//! `admit_and_validate`, and writes it in one transaction with its quota charges.
 
 pub(crate) mod checks;
 pub(crate) mod field_validation;
@@ -24,38 +27,39 @@ use tricorn_admission::{Operation, Request};
 use tricorn_meta::Status;
 use tricorn_registry::{Object, Step, WriteOptions};
 
-/// A generated name that is taken is replaced this often.
+/// How many generated names are tried before a conflict is returned.
 const MAX_NAME_ATTEMPTS: usize = 8;
 
-/// What becomes of the managed fields of an object that is written.
+/// What the pipeline does with an object's `managedFields`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ManagedFields {
-    /// Who writes is written down.
+    /// Record the writer's ownership.
     Record,
-    /// That has been done.
+    /// The caller has recorded it already.
     Recorded,
-    /// They go: the store has no room for the object with them.
+    /// Drop them, because the object is too large for the store with them.
     Drop,
 }
 
-/// A write: who makes it, of what, and how.
+/// One write: its request, its target and its options.
 #[derive(Clone, Copy)]
 pub(crate) struct Write<'a> {
     pub context: &'a RequestContext,
     pub target: Target<'a>,
     pub parameters: &'a WriteParameters,
-    pub owners: ManagedFields,
+    pub managed_fields: ManagedFields,
 }
 
 impl<'a> Write<'a> {
-    /// A write whose fields are still to be recorded.
+    /// A write whose field ownership the pipeline records.
     pub(crate) fn new(context: &'a RequestContext, target: Target<'a>, parameters: &'a WriteParameters) -> Self {
-        Self { context, target, parameters, owners: ManagedFields::Record }
+        Self { context, target, parameters, managed_fields: ManagedFields::Record }
     }
 
-    /// Whether a write that was refused may be made without the managed fields, which can take more room than the rest. Who applies counts on them.
+    /// Whether to retry without `managedFields`, which can be larger than the rest of the object. An apply depends on them, so it is not
+    /// retried.
     fn may_drop_managed_fields(&self, err: &Status) -> bool {
-        self.owners == ManagedFields::Record && err.code() == 413
+        self.managed_fields == ManagedFields::Record && err.code() == 413
     }
 
     pub(crate) fn options(&self) -> WriteOptions {
@@ -63,7 +67,7 @@ impl<'a> Write<'a> {
     }
 }
 
-/// Has `create` make the object under names that begin with `base`, until one is not taken.
+/// Calls `create` with names generated from `base` until one is free.
 async fn with_generated_name<T, F>(base: &str, value: &Value, mut create: impl FnMut(Value) -> F) -> Result<T, Status>
 where
     F: Future<Output = Result<T, Status>>,
@@ -95,7 +99,7 @@ impl WritePipeline {
         Self { admission: Admission::new(storage.clone(), authorization.clone()), storage, authorization, allocator }
     }
 
-    /// Stores a new object. `value` has been settled and pruned.
+    /// Creates an object. `value` has been pruned and has passed [`checks::complete_from_url`].
     pub(crate) async fn create_object(&self, write: Write<'_>, mut value: Value) -> Result<Arc<Object>, Status> {
         if object_meta::text(&value, "resourceVersion").parse::<u64>().is_ok_and(|version| version != 0) {
             return Err(Status::bad_request("resourceVersion should not be set on objects to be created"));
@@ -104,7 +108,7 @@ impl WritePipeline {
         let base =
             if object_meta::text(&value, "name").is_empty() { object_meta::text(&value, "generateName").to_owned() } else { String::new() };
         if base.is_empty() {
-            // Nobody refers to these by their names.
+            // As upstream, a LimitRange without a name is named after its UID.
             if write.target.handler.is("", "limitranges") && object_meta::text(&value, "name").is_empty() {
                 value["metadata"]["name"] = value["metadata"]["uid"].clone();
             }
@@ -116,7 +120,7 @@ impl WritePipeline {
     fn create_named<'a>(&'a self, write: Write<'a>, mut value: Value) -> BoxFuture<'a, Result<Arc<Object>, Status>> {
         Box::pin(async move {
             let handler = write.target.handler;
-            // Some of what is filled in is made of the name.
+            // Some defaults depend on the name.
             handler.default(&mut value);
             handler.warn_early(write.context, &value);
             if !write.context.is_patch() {
@@ -138,10 +142,10 @@ impl WritePipeline {
                 loop {
                     match self.store_new(write, &request).await {
                         Err(err) if write.may_drop_managed_fields(&err) => {
-                            write.owners = ManagedFields::Drop;
+                            write.managed_fields = ManagedFields::Drop;
                             request.object.iter_mut().for_each(drop_managed_fields);
                         }
-                        made => return made,
+                        created => return created,
                     }
                 }
             }
@@ -151,19 +155,20 @@ impl WritePipeline {
                     self.allocator.release(&held, &err).await;
                     Err(self.explain_conflict(write.target, is_generated, err).await)
                 }
-                made => made,
+                created => created,
             }
         })
     }
 
-    /// Writes a new object down, with what depends on it, if all that it was made of is still so.
+    /// Writes a new object with its quota charges, conditional on the namespace, quotas and CRD that it was admitted against.
     async fn store_new(&self, write: Write<'_>, request: &Request<'_>) -> Result<Arc<Object>, Status> {
         let Target { handler, namespace, name, .. } = write.target;
-        let beside = || async move { crd::guard_create(&self.storage.registry, write.target, self.admission.charge(request).await?).await };
-        self.storage.registry.create_beside(&handler.stored, namespace, name, request.new_object(), write.options(), beside).await
+        let extra_ops =
+            || async move { crd::guard_create(&self.storage.registry, write.target, self.admission.charge(request).await?).await };
+        self.storage.registry.create_beside(&handler.stored, namespace, name, request.new_object(), write.options(), extra_ops).await
     }
 
-    /// Has the kind of an object prepare it, and writes down whose its fields are then. What is only filled in is nobody's.
+    /// Applies the kind's strategy and records field ownership. Values that the strategy only fills in get no owner.
     fn prepare(&self, write: Write<'_>, old: Option<&Value>, new: &mut Value) {
         let (handler, subresource) = (write.target.handler, write.target.subresource);
         let only_fills_in = handler.only_fills_in(subresource, old.is_none());
@@ -180,15 +185,15 @@ impl WritePipeline {
     }
 
     fn record_managed_fields(&self, write: Write<'_>, old: Option<&Value>, new: &mut Value) {
-        match write.owners {
+        match write.managed_fields {
             ManagedFields::Record => self.track_managed_fields(write.target, old, new, write.parameters),
             ManagedFields::Recorded => {}
             ManagedFields::Drop => drop_managed_fields(new),
         }
     }
 
-    /// The refusal of a new object. Where its name is taken, the client is told if another attempt would make another name, and if this one will be free
-    /// soon.
+    /// Adds detail to an `AlreadyExists` error: whether a retry would generate another name, and whether the existing object is being
+    /// deleted.
     async fn explain_conflict(&self, target: Target<'_>, is_generated: bool, mut err: Status) -> Status {
         let handler = target.handler;
         if !err.is_already_exists() {
@@ -203,7 +208,7 @@ impl WritePipeline {
         }
     }
 
-    /// The stages that every create, update, patch and apply goes through, in order. Returns the admission request with the object to store.
+    /// The stages that every create, update, patch and apply goes through, in order. The result holds the object to store.
     ///
     /// For an update, `old` is the stored object and its form with the current schema's defaults and pruning applied.
     async fn admit_and_validate<'a>(
@@ -247,16 +252,17 @@ impl WritePipeline {
         Ok(request)
     }
 
-    /// Changes an object: `make` turns the current one into the new one, or leaves it with `None`. It is asked again when somebody else was faster. Nothing
-    /// is refused because of what an earlier attempt of this same request has allocated. The answer to a change with which the object goes is what the
-    /// change made of it.
+    /// Updates an object. `make` turns the current object into the new one, or returns `None` for no change.
+    ///
+    /// After a conflict, `make` is called again, and allocations of earlier attempts are reused. If the update deletes the object by
+    /// removing its last finalizer, the result is the object as updated.
     pub(crate) async fn update_object<M>(&self, mut write: Write<'_>, make: M) -> Result<Arc<Object>, Status>
     where
         M: Fn(&Object) -> Result<Option<Value>, Status> + Send + Sync,
     {
         loop {
             match self.try_update(write, &make).await {
-                Err(err) if write.may_drop_managed_fields(&err) => write.owners = ManagedFields::Drop,
+                Err(err) if write.may_drop_managed_fields(&err) => write.managed_fields = ManagedFields::Drop,
                 updated => return updated,
             }
         }
@@ -267,7 +273,7 @@ impl WritePipeline {
         M: Fn(&Object) -> Result<Option<Value>, Status> + Send + Sync,
     {
         let target = write.target;
-        // Attempts come one after the other; the lock only carries what is held from one to the next.
+        // Attempts are sequential. The lock only lets the closure mutate this state.
         let attempt = &Mutex::new(UpdateState::default());
         let change = |old: Arc<Object>| {
             let bytes = old.body().len();
@@ -287,7 +293,7 @@ impl WritePipeline {
         let updated = self.storage.registry.update(&target.handler.stored, target.namespace, target.name, write.options(), change).await;
         let mut attempt = attempt.lock().await;
         match &updated {
-            // A dry run has changed nothing: what the Service used, it still uses.
+            // A dry run changed nothing, so the Service still uses its allocations.
             Ok(_) if write.parameters.dry_run => {}
             Ok(object) => self.allocator.release_unused(target, object, &attempt.held).await,
             Err(err) => self.allocator.release(&attempt.held, err).await,
@@ -299,7 +305,7 @@ impl WritePipeline {
         }
     }
 
-    /// What is to be done to turn `old` into `new`: the second half of every update and patch.
+    /// Runs one update attempt from `old` to `new`, and returns the step for the store.
     fn finish_update<'a>(
         &'a self,
         write: Write<'a>,
@@ -318,7 +324,7 @@ impl WritePipeline {
             }
             let before = handler.with_current_schema(old.value());
             self.prepare(write, Some(&before), &mut new);
-            // What the server writes down itself is nobody's.
+            // After ownership has been recorded, so that these timestamps get no owner.
             handler.set_transition_times(&mut new, old.value(), target.subresource, object_meta::now());
             let mut request = self.admit_and_validate(write, Some((old, &before)), new, &mut attempt.held).await?;
             let new = request.new_object();
@@ -338,11 +344,11 @@ impl WritePipeline {
     }
 }
 
-/// What the attempts of one request to change an object leave to the next, and to its end.
+/// State that the attempts of one update share.
 #[derive(Default)]
 struct UpdateState {
     held: HeldAllocations,
-    /// The object as the change made it, if it goes with that.
+    /// The updated object, if the update deletes it.
     last: Option<Value>,
 }
 

@@ -1,4 +1,4 @@
-//! Label and field selectors of lists, watches and deletions, as one test of an object.
+//! Turns the label and field selectors of a list, watch or collection deletion into a predicate.
 
 use crate::context::RequestContext;
 use crate::handlers::ResourceHandler;
@@ -8,7 +8,7 @@ use tricorn_registry::{Object, Predicate};
 
 const MAX_REQUIREMENTS: usize = 128;
 
-/// Which objects the request selects.
+/// Builds the predicate for the objects that the request selects.
 pub(crate) fn predicate(context: &RequestContext, handler: &Arc<ResourceHandler>) -> Result<Predicate, Status> {
     let labels = match context.query.get("labelSelector") {
         None => LabelSelector::everything(),
@@ -18,7 +18,7 @@ pub(crate) fn predicate(context: &RequestContext, handler: &Arc<ResourceHandler>
         None => FieldSelector::everything(),
         Some(text) => FieldSelector::parse(text).map_err(|error| Status::bad_request(error.to_string()))?,
     };
-    // Each is looked for in each object, while the cache is held.
+    // Each requirement is evaluated for each object while the cache is locked.
     for (selector, count) in [("labelSelector", labels.requirements().len()), ("fieldSelector", fields.requirements.len())] {
         if count > MAX_REQUIREMENTS {
             return Err(Status::bad_request(format!("a {selector} may have {MAX_REQUIREMENTS} requirements at most")));
@@ -42,13 +42,13 @@ pub(crate) fn predicate(context: &RequestContext, handler: &Arc<ResourceHandler>
             && labels.matches_by(|key| object.label(key))
     });
     let Some((field, value, handler)) = narrowest else { return Ok(predicate) };
-    // A field may be elsewhere in another version.
+    // The index key includes the version, since a field's path may differ between versions.
     let named = format!("{} {}", handler.gvk().api_version(), handler.field_name(&field));
     Ok(predicate.only_where(named, move |object| handler.field(object, &field), value))
 }
 
-/// A field in which all objects that the request can see have the same value, and that value: the one that few are likely to have. None where
-/// that is the namespace of the path, which the registry knows itself.
+/// The most selective equality among the request's fields, for use as an index. Returns `None` if the URL's namespace is the best one,
+/// which the registry indexes itself.
 fn narrowest<'a>(context: &'a RequestContext, handler: &ResourceHandler, fields: &'a FieldSelector) -> Option<(&'a str, &'a str)> {
     let of_path = Some(("metadata.name", context.info.name.as_str())).filter(|(_, name)| !name.is_empty());
     let of_selector = fields.requirements.iter().filter(|one| one.equal).map(|one| (one.path.as_str(), one.value.as_str()));
@@ -69,7 +69,7 @@ mod tests {
     use crate::testing::TestApi;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn one_name_is_not_selected_by_another() {
+    async fn a_field_selector_must_match_the_name_in_the_url() {
         let api = TestApi::start().await;
         for selector in ["metadata.name%3Db", "metadata.namespace%3Ddefault"] {
             let path = format!("/api/v1/watch/namespaces/default/configmaps/a?fieldSelector={selector}");
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_selector_has_only_so_many_requirements() {
+    async fn selector_requirements_are_limited() {
         let api = TestApi::start().await;
         for (count, code) in [(128, 200), (129, 400)] {
             let keys: Vec<String> = (0..count).map(|number| format!("k{number}")).collect();

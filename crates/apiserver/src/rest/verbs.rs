@@ -1,4 +1,4 @@
-//! One file a verb.
+//! The generic verbs, one module each.
 
 mod create;
 mod delete;
@@ -29,7 +29,7 @@ use tricorn_meta::{Status, field, names};
 pub(crate) fn check_request(context: &RequestContext, handler: &ResourceHandler) -> Result<(), Status> {
     let verb = context.info.verb.as_str();
     if !handler.has_verb(verb) {
-        // What cannot be watched can still be listed, by the same method.
+        // A watch has the same method as a list, so the error names the verb.
         return Err(match handler.is_builtin() && verb != "watch" {
             true => Status::method_not_allowed(),
             false => Status::method_not_supported(&handler.group, &handler.plural, verb),
@@ -59,7 +59,7 @@ pub(crate) async fn serve(
         "get" => get::serve(&pipeline.storage.registry, context, handler).await,
         "list" => list::serve(&pipeline.storage.registry, context, handler).await,
         "watch" => watch::serve(watches, context, handler, request).await,
-        // Boxed, or every read would carry the room that they need.
+        // Boxed, to keep the future small for reads.
         _ => {
             let bytes = request_body::read(request).await?;
             let writing: BoxFuture<'_, HandlerResult> = match verb {

@@ -1,4 +1,5 @@
-//! The chain that every request goes through, top to bottom, and nothing else.
+//! The filter chain that every request goes through. Each function below calls the next: CORS and the audit ID, metrics and panic recovery,
+//! the timeout, authentication, audit and impersonation, concurrency limits, authorization, and then the router.
 
 use super::{Server, router};
 use crate::audit::RequestFacts;
@@ -23,33 +24,34 @@ use std::time::{Duration, Instant, SystemTime};
 use tower::ServiceExt;
 use tricorn_meta::{Status, UserInfo};
 
-/// Who handed the request in.
+/// Where a request comes from.
 #[derive(Clone)]
 pub(crate) enum Caller {
-    /// Somebody over the network, with the user that a client certificate named, if there was one.
+    /// A network client, with its certificate if it presented one.
     Remote { peer: IpAddr, certificate: Option<authentication::ClientCertificate> },
-    /// Somebody in this process.
+    /// An in-process client. `fence` is the Raft term that its writes are conditional on.
     Local { user: Arc<UserInfo>, fence: Option<u64> },
 }
 
-/// What is known of a request before anything is done for it.
+/// What is known about a request before it is authenticated.
 struct RequestHead {
     caller: Caller,
     info: RequestInfo,
     query: Query,
-    /// Names it in its answer and in the audit log.
+    /// The audit ID, which is also returned as a response header.
     id: HeaderValue,
 }
 
-/// An answer has it if its request was in a queue for so long.
+/// A response extension: the time that the request spent in a flow control queue.
 #[derive(Clone, Copy)]
 struct QueueWait(Duration);
 
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
-/// Requests below this path are answered by the routes that the server was given.
+/// Requests below this path go to `ApiServerConfig::extra_routes`.
 pub(crate) const EXTRA_ROUTES_PREFIX: &str = "/tricorn/";
 
-/// Answers one request. Unboxed, its kilobytes would stay in the caller's task for as long as a watch lasts, and every caller would compile the whole server again.
+/// Handles one request. The future is boxed: otherwise its kilobytes would stay in the caller's task for a watch's whole life, and each
+/// caller would compile the whole server again.
 pub(crate) fn handle(server: Arc<Server>, request: Request<Body>, caller: Caller) -> BoxFuture<'static, Response<Body>> {
     Box::pin(async move {
         let origin = cors::origin(&server.config.cors_allowed_origins, request.headers());
@@ -59,7 +61,7 @@ pub(crate) fn handle(server: Arc<Server>, request: Request<Body>, caller: Caller
             .cloned()
             .or_else(|| object_meta::uid().try_into().ok())
             .unwrap_or(HeaderValue::from_static(""));
-        // A browser asks whether it may ask, and without credentials.
+        // A CORS preflight request carries no credentials.
         let mut response = match origin.is_some() && request.method() == Method::OPTIONS {
             true => respond::empty(StatusCode::NO_CONTENT),
             false => with_metrics(server, request, caller, id.clone()).await,
@@ -67,14 +69,14 @@ pub(crate) fn handle(server: Arc<Server>, request: Request<Body>, caller: Caller
         websocket::attach_body(&mut response);
         let headers = response.headers_mut();
         headers.insert(AUDIT_ID, id);
-        // Whatever does not say how long it lasts is nobody else's, and may be different the next time.
+        // Unless the handler said otherwise, responses must not be cached.
         headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
         origin.into_iter().for_each(|origin| cors::allow(origin, headers));
         response
     })
 }
 
-/// From what the request is about on; a panic ends here.
+/// Parses the URL, records the request's metrics, and turns a panic into a 500.
 async fn with_metrics(server: Arc<Server>, request: Request<Body>, caller: Caller, id: HeaderValue) -> Response<Body> {
     let began = Instant::now();
     let query = Query::parse(request.uri().query().unwrap_or_default());
@@ -87,29 +89,29 @@ async fn with_metrics(server: Arc<Server>, request: Request<Body>, caller: Calle
         Ok(response) => response,
         Err(_) => {
             tracing::error!(verb = %info.verb, path = %info.path, "the handler panicked");
-            respond::error(None, &Status::internal("the server failed while it worked on this request; its log says more"))
+            respond::error(None, &Status::internal("the request handler panicked; see the server's log"))
         }
     };
     drop(in_flight);
     let code = response.status().as_u16();
-    // Only who is refused has asked for what there may not be.
+    // A failed request may name a resource that does not exist. Such names must not become label values.
     let is_known = info.is_resource && (code < 400 || is_served(&server, &info));
     let labels = if is_known { labels.of(info) } else { labels };
     if long_running && code < 300 {
-        return response_body::with_guard(response, server.metrics.begun(labels, code));
+        return response_body::with_guard(response, server.metrics.stream_started(labels, code));
     }
     let waited = response.extensions().get().map_or(Duration::ZERO, |QueueWait(waited)| *waited);
     server.metrics.done(labels, code, began.elapsed(), waited, response.body().size_hint().exact());
     response
 }
 
-/// Whether there is what a request for a resource is about.
+/// Whether the requested resource and subresource exist.
 fn is_served(server: &Server, info: &RequestInfo) -> bool {
     let handler = server.storage.handler(&info.group, &info.version, &info.resource);
     handler.is_some_and(|handler| info.subresource.is_empty() || handler.has_subresource(&info.subresource))
 }
 
-/// From the time that the request may take on; every refusal becomes a Status here.
+/// Determines the request's timeout.
 async fn with_timeout(server: Arc<Server>, request: Request<Body>, head: RequestHead) -> Response<Body> {
     let info = &head.info;
     let is_service_write = info.is_mutating() && info.group.is_empty() && info.resource == "services" && info.subresource != "proxy";
@@ -117,8 +119,8 @@ async fn with_timeout(server: Arc<Server>, request: Request<Body>, head: Request
         Ok(timeout) if is_service_write => timeout,
         timeout => return with_authentication(server, request, head, timeout.map_err(Status::brief)).await,
     };
-    // A Service takes several writes, and what it has allocated would be nobody's for minutes if it stopped between them. So it goes on when its client
-    // no longer waits, for as long as any request may.
+    // A Service takes several writes, and stopping between them would leak its allocations for minutes. So the write runs in its own task,
+    // which outlives the client up to the maximum timeout.
     let longest = server.config.request_timeout;
     let task = tokio::spawn(with_authentication(server, request, head, Ok(Some(longest))));
     match tokio::time::timeout(timeout.unwrap_or(longest), task).await {
@@ -133,7 +135,7 @@ fn timeout_error() -> Status {
     Status::timeout("request did not complete within the allotted timeout", 0)
 }
 
-/// From its user on, and what is written down of it.
+/// Authenticates the request, and emits its audit events.
 async fn with_authentication(
     server: Arc<Server>,
     mut request: Request<Body>,
@@ -179,7 +181,7 @@ async fn with_authentication(
     response
 }
 
-/// Writes down that the request has come, and lets it be somebody else's if it may.
+/// Emits the `RequestReceived` event, and then applies impersonation.
 async fn audit_and_impersonate(server: &Server, context: &mut RequestContext) -> Result<(), Status> {
     if let Some(record) = &context.audit {
         Box::pin(record.received()).await?;
@@ -191,7 +193,7 @@ async fn audit_and_impersonate(server: &Server, context: &mut RequestContext) ->
     Ok(())
 }
 
-/// From its wait for a place on.
+/// Waits for a permit, and adds the flow control and warning headers to the response.
 async fn with_limits(server: Arc<Server>, context: &RequestContext, request: Request<Body>, timeout: Option<Duration>) -> Response<Body> {
     let class = server.limits.classify(context);
     let permit = server.limits.enter(&server.storage, context, class.as_ref(), timeout.unwrap_or(server.config.request_timeout)).await;
@@ -216,6 +218,7 @@ fn error_response(context: &RequestContext, err: &Status) -> Response<Body> {
     respond::error(Some(context), err)
 }
 
+/// Authorizes the request, runs its handler within `timeout`, and attaches the permit to the response.
 async fn with_authorization(
     server: Arc<Server>,
     context: &RequestContext,
@@ -237,16 +240,16 @@ async fn with_authorization(
         None => work.await,
         Some(timeout) => tokio::time::timeout(timeout, work).await.unwrap_or_else(|_| Err(timeout_error())),
     };
-    // A refusal may be as long as any answer: it tells what was wrong. It is no stream, even if one was asked for.
+    // An error response can be large and is never a stream, so it gets a write timeout even on a long-running request.
     let timeout = timeout.or(result.is_err().then_some(server.config.request_timeout));
-    let result = result.unwrap_or_else(|err| error_response(context, &err));
+    let response = result.unwrap_or_else(|err| error_response(context, &err));
     Ok(match permit.for_response(context.info.is_long_running()) {
-        Some(permit) => response_body::hold_permit(result, permit, timeout),
-        None => result,
+        Some(permit) => response_body::hold_permit(response, permit, timeout),
+        None => response,
     })
 }
 
-/// The answer of the routes that the server was given. They know themselves who may do what.
+/// Calls `ApiServerConfig::extra_routes`, which do their own authorization.
 async fn serve_extra_routes(server: &Server, context: &RequestContext, mut request: Request<Body>) -> HandlerResult {
     request.extensions_mut().insert(context.user.as_ref().clone());
     Ok(server.config.extra_routes.clone().oneshot(request).await.unwrap_or_else(|never| match never {}))

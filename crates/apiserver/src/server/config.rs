@@ -1,4 +1,4 @@
-//! What an API server is told at its start.
+//! The API server's configuration.
 
 use crate::audit::Audit;
 use crate::auth::TokenAuthenticator;
@@ -9,15 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tricorn_pki::{ServiceAccountKey, Verifier};
 
-/// What an API server is told at its start.
+/// The configuration of an API server.
 pub struct ApiServerConfig {
-    /// What tells this server from the others of its cluster, in all its runs. Its Lease is named after it.
+    /// Identifies this server in its cluster, across restarts. Its identity Lease is named after it.
     pub name: String,
-    /// The address under which others reach this server; it becomes an endpoint of the Service `kubernetes`.
+    /// The address at which others reach this server. It becomes an endpoint of the `kubernetes` Service.
     pub advertise_address: IpAddr,
-    /// The port that goes with it.
+    /// The advertised port.
     pub advertise_port: u16,
-    /// First address of the range of Service addresses.
+    /// The network address of the Service range.
     pub service_network: Ipv4Addr,
     /// Its prefix length in bits.
     pub service_prefix_bits: u8,
@@ -27,39 +27,42 @@ pub struct ApiServerConfig {
     pub reserve_cluster_dns: bool,
     /// Signs service account tokens.
     pub service_account_key: Arc<ServiceAccountKey>,
-    /// Checks service account tokens.
+    /// Verifies service account tokens.
     pub service_account_verifier: Verifier,
-    /// Who issues service account tokens, and their default audience.
+    /// The issuer of service account tokens, and their default audience.
     pub issuer: String,
-    /// Further ways to accept a bearer token, such as join tokens.
+    /// Authenticates other bearer tokens, such as join tokens.
     pub token_authenticator: Option<Arc<dyn TokenAuthenticator>>,
-    /// How this server speaks with kubelets: shows its own client certificate, trusts the cluster's authority. `None`: logs, exec and the like are refused.
+    /// The client certificate and CA for connections to kubelets. Without it, logs, exec, attach and port-forward fail.
     pub kubelet_tls: Option<Arc<rustls::ClientConfig>>,
     /// Served under `/tricorn/` after authentication and before authorization.
     pub extra_routes: axum::Router,
-    /// Whether requests without credentials are let in as `system:anonymous`.
+    /// Whether requests without credentials are accepted as `system:anonymous`.
     pub anonymous: bool,
     /// Which beta versions are served.
     pub runtime_config: RuntimeConfig,
-    /// Where requests are written down.
+    /// The audit policy and backends, if auditing is on.
     pub audit: Option<Arc<Audit>>,
-    /// Origins whose pages may use the API from a browser.
+    /// The origins that CORS allows.
     pub cors_allowed_origins: Vec<AllowedOrigin>,
-    /// The chance that a request over HTTP/2 has its client told to open another connection, which a load balancer may lead elsewhere.
+    /// The probability that an HTTP/2 request triggers a GOAWAY, so that the client reconnects, perhaps to another server behind a load
+    /// balancer.
     pub goaway_chance: f64,
-    /// Whether the two limits that follow are added up and divided among priority levels. If not, who finds its limit reached is turned away.
+    /// Enables API Priority and Fairness, which shares the sum of the next two limits among priority levels. Without it, a request beyond
+    /// its limit gets 429.
     pub priority_and_fairness: bool,
-    /// Requests that write, at once.
+    /// The limit on concurrent mutating requests.
     pub max_mutating_requests: usize,
-    /// Requests that read, at once.
+    /// The limit on concurrent read-only requests.
     pub max_reading_requests: usize,
-    /// Watches and streams, at once.
+    /// The limit on concurrent watches and streams.
     pub max_long_running_requests: usize,
-    /// Connections open at once; further clients wait to be accepted. Each takes a file descriptor, as the store's files do.
+    /// The limit on open connections, beyond which clients wait to be accepted. Connections compete with the store's files for file
+    /// descriptors.
     pub max_connections: usize,
-    /// A request that is no watch or stream ends after this long.
+    /// The timeout of requests other than watches and streams.
     pub request_timeout: Duration,
-    /// What is let through unasked while the server drains.
+    /// How long shutdown waits for open connections to finish.
     pub drain_timeout: Duration,
 }
 

@@ -1,9 +1,8 @@
-//! Connections: TLS with optional client certificates, HTTP/1.1 and HTTP/2 on one port.
+//! The listener: TLS with optional client certificates, and HTTP/1.1 and HTTP/2 on one port.
 
 use super::chain::Caller;
 use super::{ApiServer, Server, chain};
-use crate::auth::authentication;
-use crate::auth::authentication::ClientCertificate;
+use crate::auth::authentication::{self, ClientCertificate};
 use crate::http::connection::{PING_INTERVAL, PING_TIMEOUT, PermitStream, accept, serve_http};
 use axum::body::Body;
 use http::{Request, Version};
@@ -27,7 +26,7 @@ const WRITE_STALL_TIMEOUT: Duration = PING_INTERVAL.saturating_add(PING_TIMEOUT)
 /// rustls' send buffer. With its default of 64 KiB, the ciphertext is a few bytes more than the kernel puts into one packet.
 const TLS_BUFFER_BYTES: usize = 256 << 10;
 
-/// A listening server. Dropping it closes the port and all connections; [`Listening::shutdown`] lets them finish first.
+/// A running listener. Dropping it closes the port and all connections; [`Listening::shutdown`] lets them finish first.
 pub struct Listening {
     address: SocketAddr,
     stop: CancellationToken,
@@ -35,12 +34,12 @@ pub struct Listening {
 }
 
 impl Listening {
-    /// Where it listens.
+    /// The address that it listens on.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Accepts no more, lets requests finish for at most the configured time, closes.
+    /// Stops accepting, waits up to the drain timeout for open requests, and closes all connections.
     pub async fn shutdown(mut self) {
         self.stop.cancel();
         let _ = (&mut self.task).await;
@@ -54,7 +53,8 @@ impl Drop for Listening {
 }
 
 impl ApiServer {
-    /// Serves on `listener` until the answer is shut down or dropped. The TLS settings ask for client certificates (optional) and offer `h2` and `http/1.1`.
+    /// Serves on `listener` until the returned handle is shut down or dropped. `tls` should request optional client certificates and offer
+    /// `h2` and `http/1.1`.
     pub fn serve(&self, listener: TcpListener, tls: Arc<rustls::ServerConfig>) -> io::Result<Listening> {
         let address = listener.local_addr()?;
         let stop = self.server.stop.child_token();
@@ -68,7 +68,7 @@ async fn listen(api: ApiServer, listener: TcpListener, tls: TlsAcceptor, stop: C
     let mut connections = accept(listener, &api.server.connections, &stop, serve).await;
     let finish = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(api.server.config.drain_timeout, finish).await.is_err() {
-        tracing::info!("connections that would not finish are closed");
+        tracing::info!("closing connections that did not finish within the drain timeout");
     }
 }
 
@@ -91,19 +91,20 @@ async fn connection(
         }
         Err(_) => return,
     };
-    // We send no tickets, and so nothing that would tell of the handshake's end: a client with Nagle's algorithm, as kube-rs is, would keep its first
-    // request back until the kernel does, 40 ms later.
+    // The server sends no session tickets, so no data acknowledges the end of the handshake. A client with Nagle's algorithm on, such as
+    // kube-rs, would hold its first request until the delayed ACK, 40 ms later.
     let _ = stream.get_ref().0.set_quickack(true);
     let user = match client(&stream) {
         Ok(user) => user,
         Err(error) => {
-            tracing::debug!(%peer, %error, "the client certificate names nobody");
+            tracing::debug!(%peer, %error, "the client certificate has no usable subject");
             return;
         }
     };
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
     let stream = PermitStream::new(stream, permit);
-    // Events of many watches leave together. HTTP/1 gives the connection away where a request upgrades it, and nobody would send what gathers then.
+    // Coalesce writes, so that the events of many watches share a system call. Not for HTTP/1: an upgrade takes over the connection, and
+    // nothing would flush the buffer then.
     if is_http2 {
         let (stream, flusher) = outbox(stream);
         tokio::select! {
@@ -124,7 +125,7 @@ where
     let handle = move |mut request: Request<Body>| {
         let chance = server.config.goaway_chance;
         let is_sampled = chance > 0.0 && request.version() == Version::HTTP_2 && rand::random::<f64>() < chance;
-        // Who has a newer certificate shows it only on a new connection.
+        // A client can present a renewed certificate only on a new connection.
         if is_sampled || user.as_ref().is_some_and(ClientCertificate::has_expired) {
             go_away.cancel();
         }
@@ -134,11 +135,11 @@ where
         chain::handle(server.clone(), request, Caller::Remote { peer: peer.ip(), certificate: user.clone() })
     };
     if let Err(error) = serve_http(stream, stop, handle).await {
-        tracing::debug!(%peer, %error, "a connection broke");
+        tracing::debug!(%peer, %error, "connection failed");
     }
 }
 
-/// The user that the client's certificate names; rustls has checked that the certificate is good.
+/// The identity in the client's certificate, which rustls has verified.
 fn client(stream: &tokio_rustls::server::TlsStream<TcpStream>) -> Result<Option<ClientCertificate>, tricorn_meta::Status> {
     let (_, session) = stream.get_ref();
     match session.peer_certificates().and_then(|chain| chain.first()) {

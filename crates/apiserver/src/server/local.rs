@@ -1,4 +1,4 @@
-//! The API without a socket, for clients in the same process.
+//! In-process access to the API, without a socket.
 
 use super::chain::Caller;
 use super::{ApiServer, Server, chain};
@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use tower::Service;
 use tricorn_meta::UserInfo;
 
-/// The API as one user sees it, without a socket. Goes through the same chain as every other request.
+/// A `tower` service that makes requests as one user. They go through the same filter chain as network requests.
 #[derive(Clone)]
 pub struct LocalService {
     server: Arc<Server>,
@@ -22,7 +22,7 @@ pub struct LocalService {
 }
 
 impl ApiServer {
-    /// The API for a client in this process that is `user`. With a fence, every write happens in that term of the leader or not at all.
+    /// Returns a service that acts as `user`. With a `fence`, its writes commit only while that Raft term is current.
     pub fn local_service(&self, user: UserInfo, fence: Option<u64>) -> LocalService {
         LocalService { server: self.server.clone(), user: Arc::new(user), fence }
     }

@@ -1,4 +1,4 @@
-//! From a request that may be made to the handler that makes the answer.
+//! Routes an authorized request by its path: to a resource, discovery, OpenAPI, health or metrics.
 
 use super::Server;
 use crate::codec::respond;
@@ -26,7 +26,7 @@ pub(super) async fn dispatch(server: &Server, context: &RequestContext, request:
     let find = || server.storage.handler(&info.group, &info.version, &info.resource);
     let handler = match find() {
         Some(handler) if handler.is_builtin() => Some(handler),
-        // Its definition may just have been established at another server, or been given a field through this one.
+        // The CRD may just have been established on another server, or been changed through this one.
         known => Box::pin(server.custom_resources.wait_for_sync(if known.is_some() { Version::Own } else { Version::Latest }))
             .await
             .map(|()| find())?,
@@ -49,22 +49,22 @@ fn is_read(info: &RequestInfo) -> bool {
     matches!(info.verb.as_str(), "get" | "list" | "watch")
 }
 
-/// Whether the path goes through all namespaces.
+/// Whether the path addresses a namespaced resource across all namespaces.
 fn is_everywhere(handler: &ResourceHandler, info: &RequestInfo) -> bool {
     handler.namespaced && info.namespace.is_empty()
 }
 
-/// Whether the path is one of the kind's. Custom kinds have none in all namespaces but to read them.
+/// Whether the path is valid for the resource. Across all namespaces, custom resources have only read routes.
 fn is_route(handler: &ResourceHandler, info: &RequestInfo) -> bool {
     let is_known_everywhere = info.name.is_empty() && (handler.is_builtin() || is_read(info));
     (handler.namespaced || !info.is_namespaced) && (!is_everywhere(handler, info) || is_known_everywhere)
 }
 
-/// Whether the method fits the path. Custom kinds have no routes of their own, and say less of what is wrong.
+/// Checks that the method fits the path. As upstream, custom resources get their less specific errors later.
 fn check_method(handler: &ResourceHandler, info: &RequestInfo, method: &Method) -> Result<(), Status> {
     let is_one = !info.name.is_empty();
     let fits = match info.verb.as_str() {
-        // Who may read may ask for it, and gets it from behind a proxy alone.
+        // HEAD is authorized like GET, but only proxies serve it.
         _ if *method == Method::HEAD && handler.is_builtin() => info.subresource == "proxy",
         _ if !info.subresource.is_empty() || !handler.is_builtin() => true,
         "create" | "deletecollection" => !is_one && !is_everywhere(handler, info),
@@ -74,7 +74,7 @@ fn check_method(handler: &ResourceHandler, info: &RequestInfo, method: &Method) 
     if fits { Ok(()) } else { Err(Status::method_not_allowed()) }
 }
 
-/// Paths that are no resource.
+/// Serves non-resource paths.
 fn path(server: &Server, context: &RequestContext) -> HandlerResult {
     let path = context.info.path.as_str();
     let only_reads = matches!(context.info.verb.as_str(), "get" | "head");
@@ -82,7 +82,7 @@ fn path(server: &Server, context: &RequestContext) -> HandlerResult {
     let address = || format!("{}:{}", server.config.advertise_address, server.config.advertise_port);
     let discover = || discovery::serve(&server.storage.handlers.load(), &address(), context);
     match trimmed {
-        // Upstream has a route with a method for these. The others answer whatever the method is.
+        // Upstream restricts the method on these paths only.
         "/version" | "/.well-known/openid-configuration" | "/openid/v1/jwks" | "/api" if !only_reads => Err(Status::method_not_allowed()),
         _ if health::is_health_path(path) => health::serve(context, &server.metrics, || server.ready_checks()),
         "/version" => respond::pretty_document(context, &version::info()),
@@ -117,34 +117,34 @@ mod tests {
     use http_body_util::BodyExt;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn paths_are_answered_as_upstreams_routers_do() {
-        const NO_PAGE: &str = "404 page not found\n";
-        const NOWHERE: &str = "the server could not find the requested resource";
-        const NOT_SO: &str = "the server does not allow this method on the requested resource";
+    async fn unknown_paths_and_methods_get_upstreams_responses() {
+        const NOT_FOUND_TEXT: &str = "404 page not found\n";
+        const NOT_FOUND_STATUS: &str = "the server could not find the requested resource";
+        const NOT_ALLOWED: &str = "the server does not allow this method on the requested resource";
         let api = TestApi::start().await;
         for (method, path, code, words) in [
-            (Method::GET, "/nothing", 404, NO_PAGE),
-            (Method::GET, "/apis/no.such.group", 404, NO_PAGE),
-            (Method::GET, "/apis/no.such.group/v1", 404, NO_PAGE),
-            (Method::POST, "/apis/no.such.group/v1", 404, NO_PAGE),
-            (Method::GET, "/apis/no.such.group/v1/things", 404, NO_PAGE),
-            (Method::GET, "/apis/apps/v9", 404, NOWHERE),
-            (Method::GET, "/apis/apps/v1/things", 404, NOWHERE),
-            (Method::GET, "/api/v1/things", 404, NOWHERE),
+            (Method::GET, "/nothing", 404, NOT_FOUND_TEXT),
+            (Method::GET, "/apis/no.such.group", 404, NOT_FOUND_TEXT),
+            (Method::GET, "/apis/no.such.group/v1", 404, NOT_FOUND_TEXT),
+            (Method::POST, "/apis/no.such.group/v1", 404, NOT_FOUND_TEXT),
+            (Method::GET, "/apis/no.such.group/v1/things", 404, NOT_FOUND_TEXT),
+            (Method::GET, "/apis/apps/v9", 404, NOT_FOUND_STATUS),
+            (Method::GET, "/apis/apps/v1/things", 404, NOT_FOUND_STATUS),
+            (Method::GET, "/api/v1/things", 404, NOT_FOUND_STATUS),
             (Method::GET, "/api/v1/namespaces/default/configmaps/a%2Fb", 400, "Name parameter invalid: "),
-            (Method::HEAD, "/api/v1/namespaces/default", 405, NOT_SO),
-            (Method::HEAD, "/api/v1/namespaces/default/configmaps", 405, NOT_SO),
-            // Who may make them in one namespace is not to ask about the whole cluster.
-            (Method::POST, "/apis/authentication.k8s.io/v1/namespaces/default/tokenreviews", 404, NOWHERE),
-            (Method::POST, "/apis/authorization.k8s.io/v1/namespaces/default/subjectaccessreviews", 404, NOWHERE),
-            (Method::POST, "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews/a", 405, NOT_SO),
-            (Method::POST, "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews/a/b", 404, NOWHERE),
-            // Who may watch all there is may not have it changed.
-            (Method::POST, "/api/v1/watch/nodes/a/proxy/run", 405, NOT_SO),
-            (Method::GET, "/api/v1/watch/namespaces/default/pods/a/proxy/x", 405, NOT_SO),
-            (Method::POST, "/apis/apps/v1", 405, NOT_SO),
-            (Method::POST, "/version", 405, NOT_SO),
-            (Method::POST, "/api", 405, NOT_SO),
+            (Method::HEAD, "/api/v1/namespaces/default", 405, NOT_ALLOWED),
+            (Method::HEAD, "/api/v1/namespaces/default/configmaps", 405, NOT_ALLOWED),
+            // Permission to create reviews in one namespace must not allow cluster-wide reviews.
+            (Method::POST, "/apis/authentication.k8s.io/v1/namespaces/default/tokenreviews", 404, NOT_FOUND_STATUS),
+            (Method::POST, "/apis/authorization.k8s.io/v1/namespaces/default/subjectaccessreviews", 404, NOT_FOUND_STATUS),
+            (Method::POST, "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews/a", 405, NOT_ALLOWED),
+            (Method::POST, "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews/a/b", 404, NOT_FOUND_STATUS),
+            // Permission to watch must not reach a proxy through the legacy watch paths.
+            (Method::POST, "/api/v1/watch/nodes/a/proxy/run", 405, NOT_ALLOWED),
+            (Method::GET, "/api/v1/watch/namespaces/default/pods/a/proxy/x", 405, NOT_ALLOWED),
+            (Method::POST, "/apis/apps/v1", 405, NOT_ALLOWED),
+            (Method::POST, "/version", 405, NOT_ALLOWED),
+            (Method::POST, "/api", 405, NOT_ALLOWED),
             (Method::POST, "/apis", 200, "APIGroupList"),
             (Method::POST, "/livez", 200, "ok"),
             (Method::PUT, "/", 200, "/apis/apps/v1"),

@@ -19,7 +19,7 @@ fn definition(plural: &str, kind: &str) -> Value {
     })
 }
 
-/// A server that follows the definitions as one that leads, or does not.
+/// A server that runs the CRD controller, with leadership under the test's control.
 struct Fixture {
     api: TestApi,
     is_leader: watch::Sender<bool>,
@@ -35,12 +35,12 @@ impl Fixture {
         Self { api, is_leader, task }
     }
 
-    /// Waits until the crd_resource, as the cache has them, are as `fine` says.
-    async fn definitions(&self, fine: impl Fn(&[Arc<Object>]) -> bool) {
+    /// Waits until `condition` holds for the cached CRDs.
+    async fn wait_for_crds(&self, condition: impl Fn(&[Arc<Object>]) -> bool) {
         let cache = self.api.server.storage.registry.cache(&crd_resource());
         let mut changes = cache.changes();
         within(async {
-            while !fine(&cache.all()) {
+            while !condition(&cache.all()) {
                 changes.changed().await.unwrap();
             }
         })
@@ -48,10 +48,10 @@ impl Fixture {
     }
 
     async fn desired_status(&self, name: &str) {
-        self.definitions(|all| all.iter().any(|crd| crd.name() == name && holds(crd.value(), ESTABLISHED))).await;
+        self.wait_for_crds(|all| all.iter().any(|crd| crd.name() == name && holds(crd.value(), ESTABLISHED))).await;
     }
 
-    /// Defines crowns, of which one is held by a finalizer, and deletes the definition.
+    /// Creates the Crown CRD with two objects, one of which has a finalizer, and deletes the CRD.
     async fn delete_crd_with_finalized_object(&self) {
         self.api.create(DEFINITIONS, &definition("crowns", "Crown")).await;
         self.desired_status("crowns.sea.example").await;
@@ -60,7 +60,7 @@ impl Fixture {
         assert_eq!(self.api.delete(&format!("{DEFINITIONS}/crowns.sea.example")).await.0, 200);
     }
 
-    /// Gives crowns these fields of text, in two versions, and has them selected by all.
+    /// Gives Crown two versions with these string fields, all selectable.
     async fn set_fields(&self, fields: &Value) {
         let schema = json!({"openAPIV3Schema": {"type": "object", "properties": fields}});
         let selectable: Vec<_> = fields.as_object().unwrap().keys().map(|name| json!({"jsonPath": format!(".{name}")})).collect();
@@ -89,42 +89,42 @@ impl Fixture {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_held_holds_up_nobody_else() {
+async fn a_blocked_cleanup_does_not_block_other_crds() {
     let fixture = Fixture::start(true).await;
     fixture.delete_crd_with_finalized_object().await;
-    // Named to come after the one that is held.
+    // Its name sorts after the terminating CRD's.
     fixture.api.create(DEFINITIONS, &definition("tridents", "Trident")).await;
     fixture.desired_status("tridents.sea.example").await;
     assert_eq!(fixture.api.get("/apis/sea.example/v1/tridents", "application/json").await.0, 200);
-    // No definition changes any more: letting the object go is enough.
+    // Removing the finalizer is enough, although no CRD changes.
     fixture.remove_finalizer().await;
-    fixture.definitions(|all| all.iter().map(|crd| crd.name()).eq(["tridents.sea.example"])).await;
+    fixture.wait_for_crds(|all| all.iter().map(|crd| crd.name()).eq(["tridents.sea.example"])).await;
     fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_leader_goes_on_with_a_cleanup() {
+async fn a_new_leader_resumes_a_cleanup() {
     let fixture = Fixture::start(false).await;
     fixture.delete_crd_with_finalized_object().await;
     fixture.remove_finalizer().await;
-    // Who does not lead leaves alone what is left; the definition that is established next shows that it has been looked at.
+    // A follower deletes nothing. Establishing another CRD proves that a pass has run.
     fixture.api.create(DEFINITIONS, &definition("tridents", "Trident")).await;
     fixture.desired_status("tridents.sea.example").await;
     assert_eq!(fixture.api.get(&format!("{CROWNS}/b"), "application/json").await.0, 200);
     fixture.is_leader.send_replace(true);
-    fixture.definitions(|all| all.iter().map(|crd| crd.name()).eq(["tridents.sea.example"])).await;
+    fixture.wait_for_crds(|all| all.iter().map(|crd| crd.name()).eq(["tridents.sea.example"])).await;
     fixture.stop().await;
 }
 
-/// As by a leader that was paused while another finished its work.
+/// A paused leader may run a cleanup that another leader has finished.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_late_cleanup_spares_the_next_definition_of_that_name() {
+async fn a_stale_cleanup_spares_a_recreated_crd() {
     let fixture = Fixture::start(true).await;
     let (api, name) = (&fixture.api, "crowns.sea.example");
     fixture.delete_crd_with_finalized_object().await;
     let ending = api.server.storage.registry.read(&crd_resource(), "", name).await.unwrap();
     fixture.remove_finalizer().await;
-    fixture.definitions(|all| all.is_empty()).await;
+    fixture.wait_for_crds(|all| all.is_empty()).await;
     api.create(DEFINITIONS, &definition("crowns", "Crown")).await;
     fixture.desired_status(name).await;
     api.create(CROWNS, &json!({"kind": "Crown", "metadata": {"name": "b"}})).await;
@@ -135,7 +135,7 @@ async fn a_late_cleanup_spares_the_next_definition_of_that_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_new_comes_of_a_kind_that_ends() {
+async fn a_terminating_crd_rejects_creates() {
     let fixture = Fixture::start(true).await;
     fixture.delete_crd_with_finalized_object().await;
     let (code, err) = fixture.api.post(CROWNS, &json!({"kind": "Crown", "metadata": {"name": "c"}})).await;
@@ -144,12 +144,12 @@ async fn nothing_new_comes_of_a_kind_that_ends() {
     let (_, definition) = fixture.api.get(&format!("{DEFINITIONS}/crowns.sea.example"), "").await;
     assert_eq!((&definition["metadata"]["finalizers"], holds(&definition, TERMINATING)), (&json!([CLEANUP_FINALIZER]), true));
     fixture.remove_finalizer().await;
-    fixture.definitions(|all| all.is_empty()).await;
+    fixture.wait_for_crds(|all| all.is_empty()).await;
     fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_schema_of_everything_has_what_was_defined_since_somebody_read_it() {
+async fn the_cached_openapi_document_follows_new_crds() {
     let fixture = Fixture::start(true).await;
     let has_crowns = async || fixture.api.get("/openapi/v2", "").await.1["definitions"].get("example.sea.v1.Crown").is_some();
     assert!(!has_crowns().await);
@@ -160,7 +160,7 @@ async fn the_schema_of_everything_has_what_was_defined_since_somebody_read_it() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_kind_is_not_made_anew_when_another_is_defined() {
+async fn unchanged_crds_keep_their_handlers() {
     let fixture = Fixture::start(true).await;
     let crowns = || fixture.api.server.storage.handlers.load().get("sea.example", "v1", "crowns").unwrap();
     let mut seen = Vec::new();
@@ -169,12 +169,12 @@ async fn a_kind_is_not_made_anew_when_another_is_defined() {
         fixture.desired_status(&format!("{plural}.sea.example")).await;
         seen.push(crowns());
     }
-    // The first may be of before it was established.
+    // The first may predate the status update that established the CRD.
     assert!(Arc::ptr_eq(&seen[1], &seen[2]));
     fixture.stop().await;
 }
 
-/// What a definition says of itself.
+/// The type, status and reason of each condition.
 fn conditions_of(crd: &Value) -> String {
     let text = |condition: &Value, field: &str| condition[field].as_str().unwrap().to_owned();
     let conditions = crd["status"]["conditions"].as_array().unwrap().iter();
@@ -182,7 +182,7 @@ fn conditions_of(crd: &Value) -> String {
 }
 
 #[test]
-fn a_definition_says_how_far_it_is() {
+fn conditions_follow_the_naming_result() {
     let names = || json!({"plural": "crowns", "kind": "Crown"});
     let (free, taken) = (
         NamingResult { accepted: names(), conflict: None },
@@ -193,14 +193,14 @@ fn a_definition_says_how_far_it_is() {
     assert_eq!(conditions_of(&refused), "NamesAccepted False KindConflict, Established False NotAccepted");
     let served = next(&refused, &free);
     assert_eq!(conditions_of(&served), "NamesAccepted True NoConflicts, Established True InitialNamesAccepted");
-    // It goes on under the names that it has.
+    // It stays established under its accepted names.
     let renamed = next(&served, &taken);
     assert_eq!(conditions_of(&renamed), "NamesAccepted False KindConflict, Established True InitialNamesAccepted");
     assert_eq!(next(&renamed, &taken), renamed);
 }
 
 #[test]
-fn who_uses_a_group_of_kubernetes_says_with_whose_leave() {
+fn protected_groups_get_an_approval_condition() {
     for (group, note, expected) in [
         ("x.k8s.io", "https://example.com/1", Some((true, "ApprovedAnnotation", "approved in https://example.com/1"))),
         ("x.k8s.io", "unapproved, a trial", Some((false, "UnapprovedAnnotation", "not approved: \"unapproved, a trial\""))),
@@ -223,7 +223,7 @@ async fn a_cleanup_finds_objects_of_a_version_that_is_not_served() {
     api.stop().await;
 }
 
-/// The types and names of all events, once their watch has ended.
+/// The type and object name of each event of a watch, read to its end.
 async fn all_events(events: Body) -> Vec<String> {
     let text = within(events.collect()).await.unwrap().to_bytes();
     let events = serde_json::Deserializer::from_slice(&text).into_iter::<Value>().map(Result::unwrap);
@@ -231,7 +231,7 @@ async fn all_events(events: Body) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_tells_all_that_happened_under_its_spec_and_nothing_after() {
+async fn a_watch_ends_exactly_at_a_spec_change() {
     let fixture = Fixture::start(true).await;
     let (api, crd) = (&fixture.api, format!("{DEFINITIONS}/crowns.sea.example"));
     api.create(DEFINITIONS, &definition("crowns", "Crown")).await;
@@ -259,12 +259,12 @@ async fn a_watch_tells_all_that_happened_under_its_spec_and_nothing_after() {
         seen.sort();
         assert_eq!(seen, ["ADDED a", "ADDED b", "DELETED a", "DELETED b"]);
     }
-    assert_eq!(api.server.storage.registry.count(&stored), None, "their cache is let go");
+    assert_eq!(api.server.storage.registry.count(&stored), None, "their cache is dropped");
     fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn objects_are_selected_by_what_they_are_shown_with() {
+async fn field_selectors_see_defaulted_values() {
     let fixture = Fixture::start(true).await;
     fixture.api.create(DEFINITIONS, &definition("crowns", "Crown")).await;
     fixture.desired_status("crowns.sea.example").await;
@@ -278,7 +278,7 @@ async fn objects_are_selected_by_what_they_are_shown_with() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_has_not_read_the_definitions_does_not_say_that_there_are_none() {
+async fn custom_resources_get_503_before_the_first_sync() {
     let fixture = Fixture::start(true).await;
     fixture.api.create(DEFINITIONS, &definition("crowns", "Crown")).await;
     fixture.desired_status("crowns.sea.example").await;

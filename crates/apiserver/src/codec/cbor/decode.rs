@@ -1,4 +1,4 @@
-//! CBOR into JSON. Nesting and the number of values are bounded, so that neither the stack nor the memory depends on what somebody sends.
+//! Decodes CBOR to JSON. Nesting and the number of values are limited, so that a client cannot exhaust the stack or memory.
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -7,18 +7,18 @@ use serde_json::{Map, Number, Value};
 use std::fmt::Write;
 use tricorn_meta::Timestamp;
 
-/// No item nests deeper than this, tags included, as upstream has it.
+/// The nesting limit, tags included, as upstream.
 const MAX_DEPTH: usize = 64;
-/// No body has more values than this. A value takes more memory here than its byte on the wire.
+/// The limit on values in a body. A value can take one byte on the wire and many more in memory.
 const MAX_VALUES: usize = 500_000;
-/// Strings are read in pieces of this many bytes.
+/// Strings are read in chunks of this size.
 const CHUNK_BYTES: usize = 4096;
 
-/// The tags that say as what text bytes would be written: as base64 for URLs, base64, or hexadecimal digits.
+/// The tags for a byte string's expected text encoding (RFC 8949, section 3.4.5.2).
 const EXPECT_BASE64URL: u64 = 21;
 const EXPECT_BASE64: u64 = 22;
 const EXPECT_BASE16: u64 = 23;
-/// The tags of moments: as text, and as seconds since 1970.
+/// The tags for times: RFC 3339 text, and seconds since the Unix epoch.
 const TIME_TEXT: u64 = 0;
 const TIME_SECONDS: u64 = 1;
 
@@ -45,11 +45,10 @@ pub(crate) enum DecodeError {
 
 const TOO_LARGE: DecodeError = DecodeError::Unsupported("a number beyond 64 bits");
 
-/// Reads a whole body: one item and nothing after it.
+/// Decodes a body that holds exactly one item.
 ///
 /// # Errors
-/// Bytes that are no CBOR; items that JSON has nothing for; keys that come twice; objects that nest deeper or hold more values than any
-/// real one.
+/// Malformed CBOR, items without a JSON equivalent, duplicate keys, and exceeded limits.
 pub(crate) fn decode(body: &[u8]) -> Result<Value, DecodeError> {
     let mut reader = Reader { decoder: Decoder::from(body), remaining: MAX_VALUES, size: body.len(), buffer: [0; CHUNK_BYTES] };
     let header = reader.pull()?;
@@ -62,11 +61,11 @@ pub(crate) fn decode(body: &[u8]) -> Result<Value, DecodeError> {
 
 struct Reader<'a> {
     decoder: Decoder<&'a [u8]>,
-    /// What is still allowed.
+    /// How many more values are allowed.
     remaining: usize,
-    /// Of the whole body.
+    /// The length of the body.
     size: usize,
-    /// Here rather than where strings are read, which may be many levels of the stack down.
+    /// Kept here instead of in the recursive functions' stack frames.
     buffer: [u8; CHUNK_BYTES],
 }
 
@@ -83,7 +82,7 @@ impl Reader<'_> {
         self.size.saturating_sub(self.decoder.offset())
     }
 
-    /// The item that a header begins; `depth` is how many levels it may have.
+    /// Decodes the item that starts with `header`. It may nest `depth` levels.
     fn item(&mut self, header: Header, depth: usize) -> Result<Value, DecodeError> {
         self.remaining = self.remaining.checked_sub(1).ok_or(DecodeError::TooMany)?;
         Ok(match header {
@@ -116,7 +115,7 @@ impl Reader<'_> {
 
     fn map(&mut self, length: Option<usize>, depth: usize) -> Result<Value, DecodeError> {
         let mut fields = Map::new();
-        // Every key is another one, so their number is how far it has come.
+        // Duplicate keys are rejected, so the map's size is the number of pairs read.
         while length != Some(fields.len()) {
             let name = match self.pull()? {
                 Header::Break if length.is_none() => break,
@@ -133,7 +132,7 @@ impl Reader<'_> {
         Ok(Value::Object(fields))
     }
 
-    /// What is in a tag. Tags that are not known are passed over.
+    /// Decodes a tagged item. Unknown tags are ignored.
     fn tagged(&mut self, number: u64, depth: usize) -> Result<Value, DecodeError> {
         let header = self.pull()?;
         match (number, header) {
@@ -182,7 +181,7 @@ impl Reader<'_> {
     }
 }
 
-/// What is wrong with a text: there is less of it than it says, or it is not UTF-8.
+/// A text string is either truncated or not UTF-8.
 fn text_error<T>(error: &ciborium_ll::Error<T>, at: usize) -> DecodeError {
     match error {
         ciborium_ll::Error::Io(_) => DecodeError::Malformed(at),
@@ -205,7 +204,7 @@ fn hexadecimal(bytes: &[u8]) -> String {
     })
 }
 
-/// Seconds since 1970 as the text that JSON has for them.
+/// Formats seconds since the Unix epoch as RFC 3339.
 fn epoch_time(seconds: &Value) -> Result<Value, DecodeError> {
     const WRONG: DecodeError = DecodeError::Unsupported("a time beyond the years 1 to 9999");
     /// The seconds of 0001-01-01T00:00:00Z and of 9999-12-31T23:59:59Z.

@@ -1,25 +1,25 @@
-//! JSON into CBOR.
+//! Encodes JSON as CBOR.
 
 use super::SELF_DESCRIBED;
 use ciborium_ll::{Encoder, Header, simple};
 use serde_json::{Number, Value};
 
-/// An item, to be put into a whole body, a list or an event.
+/// Encodes a bare item, to be wrapped in a body, a list or a watch event.
 pub(crate) fn encode_item(value: &Value) -> Vec<u8> {
     let mut out = Vec::with_capacity(512);
     item(value, &mut out);
     out
 }
 
-/// A whole body around an item.
+/// Wraps an item as a complete body.
 pub(crate) fn seal(item: &[u8]) -> Vec<u8> {
     [&SELF_DESCRIBED, item].concat()
 }
 
-/// What the body of a list has before and behind its `count` items.
+/// The bytes of a list before and after its `count` items.
 pub(crate) fn around_items(api_version: &str, kind: &str, metadata: &Value, count: usize) -> [Vec<u8>; 2] {
     let mut out = SELF_DESCRIBED.to_vec();
-    // In the order that sorted keys have.
+    // The keys are written in sorted order.
     push(&mut out, Header::Map(Some(4)));
     text("kind", &mut out);
     text(kind, &mut out);
@@ -33,7 +33,7 @@ pub(crate) fn around_items(api_version: &str, kind: &str, metadata: &Value, coun
     [before, out]
 }
 
-/// Appends one event of a watch around an object's item. The object is a whole body in it, with a tag of its own.
+/// Appends a watch event. The object inside it is a complete body with its own tag.
 pub(crate) fn write_event(event: &str, object: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&SELF_DESCRIBED);
     push(out, Header::Map(Some(2)));
@@ -58,7 +58,7 @@ fn item(value: &Value, out: &mut Vec<u8>) {
         Value::Object(fields) => {
             push(out, Header::Map(Some(fields.len())));
             let mut sorted: Vec<_> = fields.iter().collect();
-            // By their encoded bytes, which begin with the length.
+            // Sort by encoded bytes, which start with the length.
             sorted.sort_unstable_by_key(|(name, _)| (name.len(), *name));
             for (name, value) in sorted {
                 text(name, out);
@@ -73,7 +73,8 @@ fn number(number: &Number, out: &mut Vec<u8>) {
         Some(positive @ 0..) => push(out, Header::Positive(positive as u64)),
         // CBOR counts down from -1.
         Some(negative) => push(out, Header::Negative(!(negative as u64))),
-        // The shortest of the three widths that keeps the value. Clients in Go refuse larger whole numbers, and with them a whole list.
+        // Uses the shortest width that preserves the value. Integers beyond i64 become floats, because Go clients would reject them and
+        // with them the whole list.
         None => push(out, Header::Float(number.as_f64().unwrap_or_default())),
     }
 }

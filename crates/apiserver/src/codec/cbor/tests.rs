@@ -10,17 +10,17 @@ fn hex(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_written_is_what_upstream_writes() {
+fn the_encoding_matches_upstream() {
     let cases = [
         (json!(null), "f6"),
         (json!([false, true]), "82 f4 f5"),
         (json!([0, 23, 24, 256, 65536, 4294967296_u64]), "86 00 17 1818 190100 1a00010000 1b0000000100000000"),
         (json!([-1, -24, -25, i64::MIN]), "84 20 37 3818 3b7fffffffffffffff"),
-        // In the shortest width that keeps them: 16, 32 and 64 bits.
+        // The shortest width that preserves the value: 16, 32 and 64 bits.
         (json!([1.5, 100000.0, 1.1]), "83 f93e00 fa47c35000 fb3ff199999999999a"),
         (json!([i64::MAX, u64::MAX]), "82 1b7fffffffffffffff fa5f800000"),
         (json!("aé"), "43 61c3a9"),
-        // Shorter keys come first, then those whose bytes are less.
+        // Keys are sorted by length, then by bytes.
         (json!({"bb": 1, "a": 2, "ab": 3}), "a3 4161 02 426162 03 426262 01"),
     ];
     for (value, expected) in cases {
@@ -30,13 +30,13 @@ fn what_is_written_is_what_upstream_writes() {
 }
 
 #[test]
-fn lists_and_events_are_put_around_items() {
+fn lists_and_events_frame_their_items() {
     let items: Vec<Bytes> = [json!({"a": 1}), json!({"b": [2]})].iter().map(|value| encode_item(value).into()).collect();
     let metadata = json!({"resourceVersion": "7"});
     let expected = json!({"kind": "PodList", "apiVersion": "v1", "metadata": metadata, "items": [{"a": 1}, {"b": [2]}]});
     let list = around_items("v1", "PodList", &metadata, items.len()).join(items.concat().as_slice());
     assert_eq!(decode(&list).unwrap(), expected);
-    // Keys stand where sorting would put them.
+    // The keys are in sorted order.
     assert_eq!(list, seal(&encode_item(&expected)));
     let mut event = Vec::new();
     write_event("ADDED", &items[0], &mut event);
@@ -45,26 +45,26 @@ fn lists_and_events_are_put_around_items() {
 }
 
 #[test]
-fn what_others_write_is_read() {
+fn other_valid_encodings_are_decoded() {
     let cases = [
-        // Texts and bytes, whole and in parts.
+        // Text and byte strings, definite and chunked.
         ("63 61c3a9", json!("aé")),
         ("5f 4161 4162 ff", json!("ab")),
         ("7f 6161 62c3a9 ff", json!("aé")),
-        // Containers without a length.
+        // Indefinite-length containers.
         ("9f 01 02 ff", json!([1, 2])),
         ("bf 6161 01 4162 f6 ff", json!({"a": 1, "b": null})),
-        // Bytes that are to be written as text: base64 for URLs, base64, digits.
+        // Expected encodings: base64url, base64, base16.
         ("d5 43 fbff01", json!("-_8B")),
         ("d6 43 fbff01", json!("+/8B")),
         ("d7 43 fbff01", json!("FBFF01")),
-        // Moments.
+        // Times.
         ("c0 74 323031332d30332d32315432303a30343a30305a", json!("2013-03-21T20:04:00Z")),
         ("c1 1a514b67b0", json!("2013-03-21T20:04:00Z")),
         ("c1 fb41d452d9ec200000", json!("2013-03-21T20:04:00.5Z")),
-        // Tags that nobody knows, and the one that says what this is.
+        // The self-describing tag, and an unknown one.
         ("d9d9f7 d9d9f7 d903e7 01", json!(1)),
-        // Numbers that are longer than they need be.
+        // Numbers that are not in their shortest form.
         ("1b0000000000000001", json!(1)),
         ("f93c00", json!(1.0)),
         ("3b7fffffffffffffff", json!(i64::MIN)),
@@ -76,7 +76,7 @@ fn what_others_write_is_read() {
 }
 
 #[test]
-fn what_json_has_not_is_refused() {
+fn items_without_a_json_equivalent_are_rejected() {
     let cases = [
         ("", "cbor: the data ends too early or is malformed near byte 0"),
         ("a1 4161", "cbor: the data ends too early or is malformed near byte 3"),
@@ -110,7 +110,7 @@ fn depth_and_size_are_bounded() {
     assert_eq!(decode(&nested(65)).unwrap_err().to_string(), "cbor: exceeded max nested level 64");
     assert!(decode(&nested(3_000_000)).is_err());
     assert!(decode(&[vec![0xc6; 100_000], vec![0x01]].concat()).is_err());
-    // Three million values, and an array that only says that it has as many.
+    // Three million values, then containers that only claim a huge length.
     let many = [vec![0x9a, 0x00, 0x2d, 0xc6, 0xc0], vec![0xf6; 3_000_000]].concat();
     assert_eq!(decode(&many).unwrap_err().to_string(), "cbor: exceeded max number of values 500000");
     assert!(decode(&hex("9b ffffffffffffffff")).is_err());
@@ -135,7 +135,7 @@ fn any_json() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn any_json_comes_back_as_it_was(value in any_json()) {
+    fn any_json_round_trips(value in any_json()) {
         let body = seal(&encode_item(&value));
         let back = decode(&body).unwrap();
         prop_assert_eq!(&back, &value);
@@ -148,7 +148,7 @@ proptest! {
     }
 
     #[test]
-    fn spoilt_bodies_never_panic(value in any_json(), at in any::<prop::sample::Index>(), byte: u8, cut: bool) {
+    fn corrupt_bodies_never_panic(value in any_json(), at in any::<prop::sample::Index>(), byte: u8, cut: bool) {
         let mut body = seal(&encode_item(&value));
         let at = at.index(body.len());
         body[at] = byte;

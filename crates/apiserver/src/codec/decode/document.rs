@@ -1,4 +1,4 @@
-//! Documents as they are read, with what they say twice: clients may want to be told.
+//! A decoded body with its duplicate fields, which `fieldValidation` reports.
 
 use super::yaml::YamlError;
 use crate::http::request_body::MAX_BODY_BYTES;
@@ -7,13 +7,13 @@ use serde_json::map::Entry;
 use serde_json::{Map, Value};
 use std::fmt;
 
-/// Nobody is told of more fields that are there twice.
+/// At most this many duplicates are reported.
 pub(super) const MAX_DUPLICATES: usize = 100;
 /// Each name in the path of a duplicate is cut to this length, because every duplicate below it repeats the name.
 const MAX_PATH_SEGMENT_BYTES: usize = 256;
 /// The size limit of a document with its YAML aliases expanded: one for each value, plus the bytes of strings. No JSON body exceeds it.
 pub(super) const MAX_EXPANDED_SIZE: usize = MAX_BODY_BYTES;
-/// Maps in lists. `{}` is all that one takes, and it is given defaults, and errors.
+/// The limit on objects inside lists. Each costs the client only `{}`, but the server adds defaults and validation errors.
 pub(super) const MAX_ITEMS: usize = 200_000;
 
 /// See [`MAX_ITEMS`].
@@ -21,35 +21,35 @@ pub(super) const MAX_ITEMS: usize = 200_000;
 #[error("the lists of a document may hold {MAX_ITEMS} objects at most")]
 pub(super) struct TooManyItems;
 
-/// A document, and what it says twice. The last one counts.
+/// A decoded body. Of duplicate fields the last one wins.
 pub(crate) struct Document {
     pub value: Value,
     pub duplicates: Duplicates,
 }
 
-/// What a document says twice.
+/// The duplicate fields of a document.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Duplicates {
-    /// The paths of fields in JSON.
+    /// For JSON: their paths.
     pub fields: Vec<String>,
-    /// Complaints of YAML, which name lines.
+    /// For YAML: messages with line numbers.
     pub lines: Vec<String>,
 }
 
 impl Duplicates {
-    /// The complaint of a field in JSON.
+    /// The message for a duplicate JSON field.
     pub(crate) fn message(path: &str) -> String {
         format!("duplicate field {path:?}")
     }
 
-    /// The complaints of all fields in JSON.
+    /// The messages for all duplicate JSON fields.
     pub(crate) fn field_errors(&self) -> impl Iterator<Item = String> {
         self.fields.iter().map(|path| Self::message(path))
     }
 }
 
 impl Document {
-    /// Of a form in which nothing can be said twice.
+    /// Wraps a value whose decoder reports no duplicates.
     pub(super) fn of(value: Value) -> Result<Self, TooManyItems> {
         if tricorn_meta::json::items_in(&value) > MAX_ITEMS {
             Err(TooManyItems)
@@ -75,7 +75,7 @@ impl Document {
     }
 }
 
-/// What a document may still take.
+/// The size and number of list items that a document may still use.
 struct Budget {
     size: usize,
     items: usize,
@@ -85,20 +85,20 @@ impl Budget {
     const ALL: Self = Self { size: MAX_EXPANDED_SIZE, items: MAX_ITEMS };
 }
 
-/// Reads any value, and notes the paths of fields that come again.
+/// Deserializes any JSON value, and collects the paths of duplicate fields.
 struct Reader<'a> {
     duplicates: &'a mut Vec<String>,
     budget: &'a mut Budget,
 }
 
 impl Reader<'_> {
-    /// Counts what is said.
+    /// Charges `size` to the budget.
     fn count<E: Error>(&mut self, size: usize) -> Result<(), E> {
         self.budget.size = self.budget.size.checked_sub(size).ok_or_else(|| E::custom("the document is too large"))?;
         Ok(())
     }
 
-    /// Puts a step before the paths that were noted since there were `before`.
+    /// Prepends a segment to the paths collected from index `before` on.
     fn prefix(&mut self, before: usize, segment: &str) {
         let segment = tricorn_meta::field::beginning(segment, MAX_PATH_SEGMENT_BYTES);
         for path in self.duplicates.iter_mut().skip(before) {
@@ -210,7 +210,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_is_said_twice_is_noted_and_the_last_counts() {
+    fn duplicates_are_reported_and_the_last_wins() {
         let document = Document::json(br#"{"a": 1, "b": [{"c": 1}, {"c": 1, "c": {"d": null, "d": -1.5}}], "a": true}"#).unwrap();
         assert_eq!(document.value, json!({"a": true, "b": [{"c": 1}, {"c": {"d": -1.5}}]}));
         assert_eq!(document.duplicates.fields, ["b[1].c.d", "b[1].c", "a"]);
@@ -236,9 +236,9 @@ mod tests {
         assert_eq!(Document::yaml(text.as_bytes()).unwrap().value, read);
     }
 
-    /// Paths are as long as the sender likes, and so is the number of fields.
+    /// The client controls both the length of paths and the number of fields.
     #[test]
-    fn nobody_is_told_of_everything() {
+    fn duplicate_reports_are_bounded() {
         let fields = "\"a\":1,\"a\":1,\"b\":1,\"b\":1,".repeat(1000);
         let text = format!(r#"{{"{}": [{}]}}"#, "long".repeat(1000), vec![format!("{{{}\"c\":1}}", fields); 100].join(","));
         assert_eq!(Document::json(text.as_bytes()).unwrap().duplicates.fields.len(), MAX_DUPLICATES);
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn no_document_says_more_than_a_body_may() {
+    fn expanded_size_is_bounded() {
         let aliases = |times: usize| format!("a: &a {}\nb: [{}]", "x".repeat(1000), "*a, ".repeat(times));
         assert!(Document::yaml(aliases(1000).as_bytes()).is_ok());
         assert!(Document::yaml(aliases(10_000).as_bytes()).is_err_and(|error| error.to_string().contains("excessive aliasing")));
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn yaml_tells_the_line() {
+    fn yaml_duplicates_name_their_line() {
         let text = b"\nspec:\n  foo: 1\n  other:\n    foo: 1\n  foo: 2\nlist:\n- foo: 1\n- foo: 2\n";
         let document = Document::yaml(text).unwrap();
         assert_eq!(document.value, json!({"spec": {"foo": 2, "other": {"foo": 1}}, "list": [{"foo": 1}, {"foo": 2}]}));

@@ -16,7 +16,7 @@ fn typed(media: &'static str) -> HeaderMap {
 }
 
 #[test]
-fn the_content_type_says_how_a_body_is_read() {
+fn the_content_type_selects_the_decoder() {
     let expected = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}});
     let read = |media, bytes: &[u8]| read_object(content_type(&typed(media)), bytes);
     assert_eq!(read("application/json", expected.to_string().as_bytes()).unwrap(), expected);
@@ -28,7 +28,7 @@ fn the_content_type_says_how_a_body_is_read() {
     assert_eq!(read("application/cbor", cbor).unwrap(), expected);
     assert_eq!(read("application/cbor", b"\xa1").unwrap_err().code(), 400);
     let accepted = "application/json, application/yaml, application/vnd.kubernetes.protobuf, application/cbor";
-    // The last is what curl calls everything that it is not told to call otherwise.
+    // The last is curl's default content type.
     for media in ["text/html", "text/plain", "text/yaml", "application/x-yaml", "application/x-www-form-urlencoded"] {
         let refused = read(media, b"{}").unwrap_err();
         assert!(refused.code() == 415 && refused.message().ends_with(accepted), "{media}: {refused}");
@@ -36,7 +36,7 @@ fn the_content_type_says_how_a_body_is_read() {
 }
 
 #[test]
-fn lists_hold_as_many_objects_in_one_form_as_in_another() {
+fn the_list_item_limit_is_the_same_in_every_encoding() {
     for (count, is_accepted) in [(document::MAX_ITEMS, true), (document::MAX_ITEMS + 1, false)] {
         // The container is one of them.
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": {"containers": [{"env": vec![json!({}); count - 1]}]}});
@@ -50,7 +50,7 @@ fn lists_hold_as_many_objects_in_one_form_as_in_another() {
     }
 }
 
-/// A pod with fields of most forms.
+/// A pod with fields of most types.
 fn pod() -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "labels": {"a": "b"}, "creationTimestamp": "2026-01-02T03:04:05Z"},
         "spec": {"containers": [{"name": "c", "image": "i", "command": ["sh", "-c"], "resources": {"requests": {"cpu": "1"}},
@@ -58,7 +58,7 @@ fn pod() -> Value {
             "volumes": [{"name": "v", "emptyDir": {}}, {"name": "s", "secret": {"secretName": "s", "optional": true}}]}})
 }
 
-/// Changes a few bytes, takes some away or doubles some.
+/// Changes, truncates or duplicates a few bytes.
 fn corrupt(body: &mut Vec<u8>, rng: &mut StdRng) {
     for _ in 0..rng.random_range(1..4) {
         let at = rng.random_range(0..body.len().max(1));
@@ -74,7 +74,7 @@ fn corrupt(body: &mut Vec<u8>, rng: &mut StdRng) {
     }
 }
 
-/// The code in a Status, which has to be the one of the answer.
+/// The code inside an encoded Status.
 fn status_code(media: &str, body: &[u8]) -> u16 {
     let code = match media {
         PROTOBUF => {
@@ -88,7 +88,7 @@ fn status_code(media: &str, body: &[u8]) -> u16 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn spoilt_bodies_end_in_a_status() {
+async fn corrupt_bodies_get_a_client_error_status() {
     let api = TestApi::start().await;
     let valid = |media: &str| match media {
         PROTOBUF => tricorn_schema::protobuf::encode(&pod()).unwrap(),

@@ -1,4 +1,5 @@
-//! A list, put together and compressed piece by piece while it is sent: a list of any length takes the room of one piece beside its objects.
+//! Streams a list response, assembling and compressing it chunk by chunk. Besides its items, a list of any length takes one chunk of
+//! memory.
 
 use crate::codec::encode;
 use crate::codec::encode::TypeMeta;
@@ -17,18 +18,18 @@ use std::task::{Context, Poll};
 use std::vec;
 use tricorn_meta::Status;
 
-/// A piece ends behind the object that it comes to this many bytes with.
+/// A chunk ends after the item with which it reaches this size.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// The bytes of a list, from those of its items, which are there already.
+/// The body of a list whose items are already encoded.
 pub(super) struct ListStream<T> {
     encoding: Encoding,
-    /// What comes before the items, until it has been sent.
+    /// The bytes before the items, until they have been sent.
     prefix: Vec<u8>,
     items: Enumerate<vec::IntoIter<T>>,
     bytes_of: fn(&T) -> &[u8],
     suffix: Vec<u8>,
-    /// Bytes still to come.
+    /// The bytes not yet sent.
     remaining: usize,
 }
 
@@ -51,12 +52,12 @@ impl<T> ListStream<T> {
         Ok(Self { encoding, prefix, items: items.into_iter().enumerate(), bytes_of, suffix, remaining })
     }
 
-    /// How many bytes are to come.
+    /// The number of bytes not yet sent.
     pub(super) fn len(&self) -> usize {
         self.remaining
     }
 
-    /// The same in gzip. Some pieces may be empty.
+    /// The chunks of the gzip stream. Some may be empty.
     pub(super) fn compressed(mut self) -> impl Iterator<Item = io::Result<Vec<u8>>> {
         let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
         std::iter::from_fn(move || {
@@ -113,7 +114,7 @@ mod tests {
     use std::io::Read;
 
     #[test]
-    fn pieces_are_the_whole_and_as_long_as_they_say() {
+    fn chunks_add_up_to_the_list_and_its_size_hint() {
         let type_meta = TypeMeta { api_version: "v1".into(), kind: "ConfigMapList".into() };
         for encoding in [Encoding::Json, Encoding::Protobuf, Encoding::Cbor] {
             for (count, size) in [(0, 0), (1, 10), (3, 100_000), (2_000, 100)] {
@@ -129,7 +130,8 @@ mod tests {
                     assert_eq!(body.size_hint().exact(), Some((length - whole.len()) as u64));
                 }
                 if encoding == Encoding::Protobuf {
-                    // Nobody sends lists, so there is no reader of them: each item is a field with tag 2, and two empty ones end the envelope.
+                    // There is no decoder for lists, since clients never send them. Each item is a field with tag 2, and two empty fields
+                    // end the envelope.
                     let mut fields = Vec::new();
                     for item in &items {
                         tricorn_schema::protobuf::open_item(item.len(), &mut fields);

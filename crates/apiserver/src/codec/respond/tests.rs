@@ -18,7 +18,7 @@ const PROTOBUF: &str = media::PROTOBUF;
 const METADATA: &str = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
 const METADATA_LIST: &str = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 
-/// An answer as it came.
+/// A raw response.
 struct Received {
     code: u16,
     media: String,
@@ -27,7 +27,7 @@ struct Received {
 }
 
 impl Received {
-    /// What the envelope says, and the message in it.
+    /// The type in the protobuf envelope, and the message inside it.
     fn decode_envelope<T: Message + Default>(&self) -> (String, T) {
         assert_eq!(self.media, PROTOBUF);
         let unknown = Unknown::decode(self.body.strip_prefix(b"k8s\0").unwrap()).unwrap();
@@ -58,7 +58,7 @@ fn config_map(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"k": name}})
 }
 
-/// With a custom kind.
+/// Starts the CRD controller and installs the Crown CRD.
 async fn install_crd(api: &TestApi) -> tokio::task::JoinHandle<()> {
     let task = tokio::spawn(controller::run(api.server.custom_resources.clone()));
     let definition = json!({"metadata": {"name": "crowns.sea.example"}, "spec": {
@@ -67,7 +67,7 @@ async fn install_crd(api: &TestApi) -> tokio::task::JoinHandle<()> {
             "properties": {"spec": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}}}}]}});
     api.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition).await;
     within(async {
-        // Until then the answer is plain text.
+        // Until the CRD is served, the response is a plain-text 404.
         while api.send(Method::GET, CROWNS, "", None).await.0 != 200 {
             tokio::task::yield_now().await;
         }
@@ -77,7 +77,7 @@ async fn install_crd(api: &TestApi) -> tokio::task::JoinHandle<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_verb_answers_in_protobuf() {
+async fn every_verb_responds_in_protobuf() {
     let api = TestApi::start().await;
     let sent = protobuf::encode(&config_map("a")).unwrap();
     let made = ask(&api, Method::POST, MAPS, PROTOBUF, Some((PROTOBUF, sent.clone()))).await;
@@ -123,7 +123,7 @@ async fn every_verb_answers_in_protobuf() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_done_for_who_cannot_be_answered() {
+async fn an_unacceptable_request_has_no_effect() {
     let api = TestApi::start().await;
     let body = Some((media::JSON, config_map("a").to_string().into_bytes()));
     assert_eq!(ask(&api, Method::POST, MAPS, "text/html", body).await.code, 406);
@@ -131,14 +131,14 @@ async fn nothing_is_done_for_who_cannot_be_answered() {
     api.create(MAPS, &config_map("a")).await;
     assert_eq!(ask(&api, Method::DELETE, &format!("{MAPS}/a"), "text/html", None).await.code, 406);
     assert_eq!(api.get(&format!("{MAPS}/a"), "").await.0, 200);
-    // A deletion answers with a Status whatever view of the object is asked for.
+    // A deletion responds with a Status, whichever view was requested.
     let gone = ask(&api, Method::DELETE, &format!("{MAPS}/a"), METADATA, None).await;
     assert_eq!((gone.code, gone.status().status.as_deref()), (200, Some("Success")));
     api.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_no_stored_object_has_a_protobuf_form_too() {
+async fn unstored_objects_have_a_protobuf_form_too() {
     let api = TestApi::start().await;
     api.create(MAPS, &config_map("a")).await;
     let one: (_, meta::PartialObjectMetadata) = ask(&api, Method::GET, &format!("{MAPS}/a"), METADATA, None).await.decode_envelope();
@@ -171,7 +171,7 @@ async fn what_is_no_stored_object_has_a_protobuf_form_too() {
     let aggregated = "application/vnd.kubernetes.protobuf;as=APIGroupDiscoveryList;g=apidiscovery.k8s.io;v=v2";
     let all = ask(&api, Method::GET, "/apis", aggregated, None).await;
     assert_eq!((all.code, all.media.starts_with(PROTOBUF), all.headers.contains_key("etag")), (200, true, true));
-    // These are no kinds, and are JSON whatever is asked for.
+    // These are not API objects, and are always JSON.
     for path in ["/version", "/openapi/v3"] {
         let text = ask(&api, Method::GET, path, PROTOBUF, None).await;
         assert_eq!((text.code, text.media.as_str()), (200, media::JSON), "{path}");
@@ -191,10 +191,10 @@ async fn custom_kinds_have_protobuf_for_their_metadata_only() {
     assert_eq!((list.code, list.media.as_str()), (200, media::JSON));
     let all: (_, meta::PartialObjectMetadataList) = ask(&api, Method::GET, CROWNS, METADATA_LIST, None).await.decode_envelope();
     assert_eq!(all.1.items[0].metadata.clone().unwrap().name.as_deref(), Some("c"));
-    // What cannot be answered is not looked for.
+    // Negotiation fails before the lookup.
     let missing = ask(&api, Method::GET, &format!("{CROWNS}/none"), PROTOBUF, None).await.status();
     assert_eq!(missing.code, Some(406));
-    // Nothing says how to read one.
+    // There is no protobuf schema to decode a custom object with.
     let sent = protobuf::seal("sea.example/v1", "Crown", b"");
     assert_eq!(ask(&api, Method::POST, CROWNS, media::JSON, Some((PROTOBUF, sent))).await.code, 400);
 
@@ -210,7 +210,7 @@ async fn custom_kinds_have_protobuf_for_their_metadata_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_verb_answers_in_cbor() {
+async fn every_verb_responds_in_cbor() {
     let api = TestApi::start().await;
     let sent = |value: &Value| cbor::seal(&cbor::encode_item(value));
     let read = |received: &Received| {
@@ -240,7 +240,7 @@ async fn every_verb_answers_in_cbor() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_answers_are_compressed_for_who_wants_it() {
+async fn large_responses_are_compressed_if_the_client_accepts_gzip() {
     let api = TestApi::start().await;
     for name in ["a", "b", "c"] {
         let mut map = config_map(name);

@@ -76,9 +76,9 @@ async fn old_clients_get_the_older_version() {
     api.stop().await;
 }
 
-/// Other versions keep in annotations what they have no fields for.
+/// autoscaling/v1 keeps v2's other metrics in an annotation.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_stored_in_an_older_version_is_printed_whole() {
+async fn objects_stored_in_an_older_version_are_printed_in_full() {
     let api = TestApi::start().await;
     let stored = StoredResource::builtin("autoscaling", "horizontalpodautoscalers", true);
     let metrics = json!([{"type": "Pods", "pods": {"metricName": "m", "targetAverageValue": "1"}}]).to_string();
@@ -94,7 +94,7 @@ async fn what_was_stored_in_an_older_version_is_printed_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rows_carry_what_the_client_asks_for() {
+async fn rows_follow_include_object() {
     let api = TestApi::start().await;
     let made = api.create(DEPLOYMENTS, &deployment("a")).await;
     let partial = json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": made["metadata"]});
@@ -115,7 +115,7 @@ async fn rows_carry_what_the_client_asks_for() {
     let (_, err) = api.get(&format!("{DEPLOYMENTS}?includeObject=Everything"), TABLE).await;
     let why = "Unable to convert to Table as requested: includeObject: Invalid value: \"Everything\": must be 'Metadata', 'Object', 'None', or empty";
     assert_eq!(err["message"], why);
-    // Who does not want a Table is not asked what goes into it.
+    // `includeObject` is ignored unless a Table is requested.
     assert_eq!(api.get(&format!("{DEPLOYMENTS}?includeObject=Everything"), "application/json").await.0, 200);
     api.stop().await;
 }
@@ -133,13 +133,13 @@ async fn events(body: &mut Body, count: usize) -> Vec<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_says_its_columns_once() {
+async fn a_watch_sends_its_column_definitions_once() {
     let api = TestApi::start().await;
     api.create(DEPLOYMENTS, &deployment("a")).await;
     let (_, list) = api.get(DEPLOYMENTS, TABLE).await;
     let version = list["metadata"]["resourceVersion"].as_str().unwrap().to_owned();
     let initial = "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
-    // From the start, from a list, and from a bookmark on: the first event has the columns, whatever it is.
+    // However the watch starts, its first event has the columns, even a bookmark.
     let cases = [
         ("watch=true".to_owned(), vec!["ADDED", "ADDED", "MODIFIED", "DELETED"]),
         (format!("watch=true&resourceVersion={version}"), vec!["ADDED", "MODIFIED", "DELETED"]),
@@ -161,8 +161,8 @@ async fn a_watch_says_its_columns_once() {
         for (index, event) in events.iter().enumerate() {
             let table = &event["object"];
             assert_eq!((&table["kind"], table["rows"].as_array().unwrap().len()), (&json!("Table"), 1), "{query}");
-            let told = if index == 0 { &list["columnDefinitions"] } else { &Value::Null };
-            assert_eq!(&table["columnDefinitions"], told, "{query}");
+            let expected_columns = if index == 0 { &list["columnDefinitions"] } else { &Value::Null };
+            assert_eq!(&table["columnDefinitions"], expected_columns, "{query}");
             assert_eq!(table["rows"][0]["cells"].as_array().unwrap().len(), 8, "{query}");
             let served_form = &table["rows"][0]["object"];
             assert_eq!(served_form["kind"], "PartialObjectMetadata");
@@ -175,7 +175,7 @@ async fn a_watch_says_its_columns_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_includes_what_the_client_asks_for() {
+async fn a_watch_follows_include_object() {
     let api = TestApi::start().await;
     let made = api.create(DEPLOYMENTS, &deployment("a")).await;
     for (query, code, object) in

@@ -7,12 +7,12 @@ const MS: Duration = Duration::from_millis(1);
 /// Each flow up to 7 has a queue of its own.
 const QUEUES: Option<Queuing> = Some(Queuing { queues: 8, hand_size: 1, length: 20 });
 
-/// Requests by their numbers.
+/// A dispatcher whose requests are identified by number.
 #[derive(Default)]
 struct Harness {
     dispatcher: Dispatcher<usize>,
     tickets: BTreeMap<usize, Ticket>,
-    /// In the order in which they were seated.
+    /// In dispatch order.
     executing: VecDeque<usize>,
     arrivals: usize,
 }
@@ -56,7 +56,7 @@ fn queued(nominal: usize) -> LevelConfig {
 }
 
 #[test]
-fn a_flood_fills_its_own_queue_and_another_flow_is_next() {
+fn a_flood_fills_only_its_own_queue() {
     let mut harness = Harness::with(&[("a", queued(2))]);
     assert_eq!((harness.flood("a", 0), harness.tickets.len()), ("queue-full", 22));
     let modest = harness.arrive("a", 1, 1).unwrap();
@@ -93,18 +93,18 @@ fn idle_seats_are_lent_within_both_limits_and_their_owner_never_waits_for_them()
 }
 
 #[test]
-fn a_level_without_queues_turns_away_and_one_without_seats_works_on_one() {
+fn a_level_without_queues_rejects_and_one_without_seats_runs_one_request() {
     let mut harness = Harness::with(&[("jail", queued(0)), ("strict", LevelConfig { nominal: 3, ..LevelConfig::default() })]);
     assert_eq!((harness.flood("jail", 0), harness.flood("strict", 0), harness.taken()), ("queue-full", "concurrency-limit", vec![1, 3]));
 }
 
 #[test]
-fn a_wide_request_is_not_overtaken_for_ever() {
+fn a_wide_request_does_not_starve() {
     let mut harness = Harness::with(&[("a", queued(20))]);
     harness.flood("a", 0);
     let wide = harness.arrive("a", 1, 1000).unwrap();
     assert_eq!(harness.tickets[&wide].seats, 3);
-    // The flood gets back what its twenty requests have taken less than was guessed, and goes first for so long.
+    // The flood's twenty requests took less than estimated, and it goes first until that credit is used up.
     let is_dispatched = (0..60).any(|_| {
         harness.flood("a", 0);
         harness.leave(harness.executing[0], MS);
@@ -114,7 +114,7 @@ fn a_wide_request_is_not_overtaken_for_ever() {
 }
 
 #[test]
-fn who_waits_is_served_whatever_becomes_of_the_level() {
+fn queued_requests_survive_any_reconfiguration() {
     for (after, taken) in
         [(vec![("a", queued(5))], 5), (vec![("a", LevelConfig { is_exempt: true, ..LevelConfig::default() })], 21), (vec![], 1)]
     {
@@ -141,7 +141,7 @@ fn limits() -> impl Strategy<Value = LevelConfig> {
 
 proptest! {
     #[test]
-    fn no_seat_is_lost_or_idle_and_no_limit_passed(
+    fn seats_are_never_lost_or_idle_and_limits_hold(
         limits in [limits(), limits(), limits()],
         steps in prop::collection::vec((0..5_usize, 0..64_usize, 1..6_usize), 0..400),
     ) {

@@ -1,11 +1,11 @@
-//! How custom objects are printed.
+//! The Table columns of custom resources (`additionalPrinterColumns`).
 
 use super::jsonpath::Path;
 use super::schemas::metadata_description;
 use serde_json::{Value, json};
 use tricorn_meta::{Timestamp, time};
 
-/// One column.
+/// A printer column.
 pub(crate) struct Column {
     name: String,
     kind: String,
@@ -15,8 +15,8 @@ pub(crate) struct Column {
     path: Path,
 }
 
-/// The columns of a version; a kind without any shows its age. Upstream takes any text for a path that begins with a dot: where one cannot be
-/// read, the columns end.
+/// Parses a version's columns. Without any, the age is shown. Upstream accepts any path that starts with a dot, and drops the columns from
+/// the first unparsable path on.
 pub(crate) fn read(columns: &Value) -> Vec<Column> {
     match columns.as_array() {
         Some(columns) if !columns.is_empty() => columns.iter().map_while(column).collect(),
@@ -76,7 +76,7 @@ pub(crate) fn table(columns: &[Column], objects: &[&Value], now: Timestamp) -> V
     json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {}, "columnDefinitions": definitions, "rows": rows})
 }
 
-/// What the column shows of an object: the first value that its path finds, if that is of the column's type.
+/// The first value that the column's path finds, or null if it has the wrong type.
 fn cell(column: &Column, object: &Value, now: Timestamp) -> Value {
     let found = column.path.find(object).unwrap_or_default();
     match (column.kind.as_str(), found.first()) {
@@ -88,13 +88,13 @@ fn cell(column: &Column, object: &Value, now: Timestamp) -> Value {
     }
 }
 
-/// A number without its fraction.
+/// Truncates a number to an integer.
 fn integer(value: &Value) -> Option<i64> {
     let cut = || value.as_f64().filter(|number| number.abs() < i64::MAX as f64).map(|number| number as i64);
     value.as_i64().or_else(cut)
 }
 
-/// How long ago a time was that somebody wrote into an object. Go writes the first of all years where there is none.
+/// The age of a timestamp. Go writes year 1 for an unset time.
 fn age(text: &str, now: Timestamp) -> String {
     match (text, Timestamp::parse(text)) {
         ("" | "null" | "0001-01-01T00:00:00Z", _) => "<unknown>".to_owned(),
@@ -103,7 +103,7 @@ fn age(text: &str, now: Timestamp) -> String {
     }
 }
 
-/// Any value as Go prints it: a text as it is, lists and objects as JSON.
+/// Formats a value as Go prints it: strings bare, lists and objects as JSON.
 fn printed(value: &Value) -> String {
     match value {
         Value::Null => "<no value>".to_owned(),
@@ -114,7 +114,7 @@ fn printed(value: &Value) -> String {
     }
 }
 
-/// `0.5`, but `2.5e+06`.
+/// Formats a float like Go's `%v`: `0.5`, but `2.5e+06`.
 fn fraction(number: f64) -> String {
     let short = format!("{number:e}");
     match short.split_once('e').map(|(digits, power)| (digits, power.parse::<i32>())) {
@@ -123,7 +123,7 @@ fn fraction(number: f64) -> String {
     }
 }
 
-/// JSON with its fields in order, and without letters that mean something in HTML.
+/// JSON with sorted keys and HTML escaping, as Go writes it.
 fn document(value: &Value) -> String {
     let mut sorted = value.clone();
     sorted.sort_all_objects();
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn without_columns_the_age_is_shown_and_described_as_that_of_any_kind() {
+    fn the_default_column_is_the_age_with_the_built_in_description() {
         let secrets = tricorn_schema::columns::table("", "Secret", &[], Timestamp::from_seconds(0));
         let builtin = secrets["columnDefinitions"].as_array().unwrap();
         for none in [json!(null), json!([])] {

@@ -41,7 +41,7 @@ pub(crate) fn condition(status: &mut Value, kind: &str, is_true: bool, reason: &
     }
 }
 
-/// Tells those who look at a definition that is being deleted why it is still there.
+/// Sets the `Terminating` condition of a CRD whose deletion has been requested.
 pub(crate) fn mark_terminating(crd: &mut Value) {
     let why = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
     condition(&mut crd["status"], TERMINATING, true, "InstanceDeletionPending", why);
@@ -51,14 +51,14 @@ pub(crate) fn mark_terminating(crd: &mut Value) {
 pub(crate) async fn guard_create(
     registry: &Registry,
     Target { handler, name, .. }: Target<'_>,
-    mut beside: Beside,
+    mut extra_ops: Beside,
 ) -> Result<Beside, Status> {
     if handler.is_builtin() {
-        return Ok(beside);
+        return Ok(extra_ops);
     }
     let (definitions, definition) = (crd_resource(), format!("{}.{}", handler.plural, handler.group));
     let crd = registry.get(&definitions, "", &definition, Version::Any).await?;
-    // It has been made anew, and the object would lie where nobody looks for it.
+    // The CRD was recreated with another scope, so the object would be stored under a key that is never read.
     if (crd.value()["spec"]["scope"] == "Namespaced") != handler.namespaced {
         return Err(Status::path_not_found());
     }
@@ -66,6 +66,6 @@ pub(crate) async fn guard_create(
         let why = "create not allowed while custom resource definition is terminating";
         return Err(Status::forbidden(&handler.group, &handler.plural, name, why));
     }
-    beside.unchanged(&definitions, "", &definition, crd.revision());
-    Ok(beside)
+    extra_ops.unchanged(&definitions, "", &definition, crd.revision());
+    Ok(extra_ops)
 }

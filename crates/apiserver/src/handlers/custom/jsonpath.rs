@@ -1,58 +1,58 @@
-//! Paths into objects as client-go reads them: its JSONPath is a dialect, and the columns of definitions in the wild are written for it.
+//! client-go's dialect of JSONPath, which the printer columns of existing CRDs are written for.
 
 mod parse;
 
 use serde_json::Value;
 use std::cmp::Ordering;
 
-/// How many values a search may come by before it is given up: descents within descents find the same ones over and over.
+/// Evaluation gives up after visiting this many values. Nested recursive descents revisit the same values exponentially often.
 const MAX_VISITED_VALUES: usize = 1 << 20;
 
-/// A path that has been read.
+/// A parsed JSONPath.
 pub(super) struct Path {
     steps: Vec<PathStep>,
 }
 
 enum PathStep {
-    /// From each value on its own.
+    /// Applied to each current value.
     Selector(Selector),
-    /// All that the first of these paths finds, then all that the second does, and so on.
+    /// The results of each path in turn.
     Union(Vec<Path>),
 }
 
 enum Selector {
-    /// To the field of this name.
+    /// The field with this name.
     Field(String),
-    /// To all fields, or all items.
+    /// All fields or items.
     Each,
-    /// To the value itself and all below it, but for what is empty or a mere number.
+    /// The value and all its descendants, except empty values, numbers and booleans.
     Descend,
-    /// To the item at a place; below zero counts from the end.
+    /// The item at an index. A negative one counts from the end.
     Item(i64),
-    /// To items from a place on, to the end if no other is given, in steps.
+    /// A slice of items. Without `end` it runs to the end of the list.
     Slice { start: i64, end: Option<i64>, step: i64 },
-    /// To the items that a filter lets through.
+    /// The items that match a filter.
     Filter(Filter),
-    /// To a text, a number or a boolean, wherever one stands.
+    /// A string, number or boolean literal.
     Constant(Value),
-    /// To a word without quotes. client-go knows a few in templates; in a path they lead nowhere.
+    /// An unquoted identifier. client-go knows a few in templates; in a path they fail.
     Word,
 }
 
 struct Filter {
     left: Path,
-    /// Without one it is enough that there is something on the left.
+    /// Without a condition, the filter tests whether `left` finds anything.
     condition: Option<Condition>,
 }
 
 struct Condition {
-    /// `None` for an operator that nobody knows: client-go finds out when it first compares.
+    /// `None` for an unknown operator, which client-go rejects only at the first comparison.
     test: Option<fn(Ordering) -> bool>,
     right: Path,
 }
 
 impl Path {
-    /// What the path finds in an object. `None` if a step fails, as one to an item that is not there: then nothing is found at all.
+    /// Evaluates the path. Returns `None` if any step fails, such as an index out of range.
     pub(super) fn find<'a>(&'a self, object: &'a Value) -> Option<Vec<&'a Value>> {
         let mut budget = MAX_VISITED_VALUES;
         self.follow(vec![object], &mut budget)
@@ -82,7 +82,7 @@ impl Path {
     }
 }
 
-/// Adds to what was found, while the search may go on.
+/// Appends results and charges them to the budget. Returns `None` when it is used up.
 fn add<'a>(found: &mut Vec<&'a Value>, more: Vec<&'a Value>, budget: &mut usize) -> Option<()> {
     *budget = budget.saturating_sub(1 + more.len());
     found.extend(more);
@@ -130,7 +130,7 @@ fn descend<'a>(value: &'a Value, all: &mut Vec<&'a Value>, budget: &mut usize) -
     Some(())
 }
 
-/// Where in a list an index points to; below zero counts from the end.
+/// Resolves a negative index from the end of the list.
 fn position(index: i64, items: &[Value]) -> i64 {
     if index < 0 { index + length(items) } else { index }
 }
@@ -142,7 +142,7 @@ fn length(items: &[Value]) -> i64 {
 fn slice(items: &[Value], start: i64, end: Option<i64>, step: i64) -> Option<Vec<&Value>> {
     let (start, end) = (position(start, items), end.map_or(length(items), |end| position(end, items)));
     if start == end {
-        // Nothing is asked for, so it does not matter where.
+        // An empty slice is valid even out of bounds.
         return Some(Vec::new());
     }
     let range = usize::try_from(start).ok()?..usize::try_from(end).ok()?;
@@ -165,7 +165,7 @@ impl Filter {
     fn matches<'a>(&'a self, item: &'a Value, budget: &mut usize) -> Option<bool> {
         let found = self.left.follow(vec![item], budget);
         let Some(condition) = &self.condition else {
-            // Where a step fails, client-go has still in hand what it came from, and takes that for a find.
+            // When a step fails, client-go keeps the step's input and counts that as a match.
             return Some(found.is_none_or(|found| !found.is_empty()));
         };
         let Some(one) = only(&found?)? else { return Some(false) };
@@ -174,7 +174,7 @@ impl Filter {
     }
 }
 
-/// The value that was found, if one was. `None` if there are more: they cannot be compared.
+/// The single result, if any. The outer `None` means several results, which cannot be compared.
 fn only<'a>(found: &[&'a Value]) -> Option<Option<&'a Value>> {
     match found {
         [] => Some(None),
@@ -183,11 +183,11 @@ fn only<'a>(found: &[&'a Value]) -> Option<Option<&'a Value>> {
     }
 }
 
-/// Whether a test holds between two values. `None` if they are not of one type; whole numbers and fractions are two.
+/// Compares two values. Returns `None` if their types differ; integers and floats are different types.
 fn compare(left: &Value, right: &Value, test: fn(Ordering) -> bool) -> Option<bool> {
     let order = match (left, right) {
         (Value::String(left), Value::String(right)) => left.cmp(right),
-        // No boolean is the greater one, so only tests that do not ask for it can be made.
+        // Booleans are unordered, so only `==` and `!=` apply.
         (Value::Bool(left), Value::Bool(right)) if test(Ordering::Less) == test(Ordering::Greater) => left.cmp(right),
         (Value::Number(left), Value::Number(right)) => match (left.as_i64(), right.as_i64()) {
             (Some(left), Some(right)) => left.cmp(&right),

@@ -1,4 +1,4 @@
-//! One version of one custom kind.
+//! One version of a custom resource: its defaulting, pruning and validation, and the handlers built from a CRD.
 
 use super::columns;
 use super::schemas::Schema;
@@ -16,24 +16,26 @@ use tricorn_schema::{Node, Resource, Subresource, custom, kinds, normalize_metad
 /// the last revision that the old handlers may serve.
 pub(crate) type RetirementSignal = tokio::sync::watch::Sender<i64>;
 
-/// What can be done with custom objects.
+/// The verbs of every custom resource.
 pub(crate) const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
 
-/// One version of one custom kind.
+/// One version of a custom resource.
 pub(crate) struct CustomKind {
     schema: Arc<Schema>,
-    /// Those of all versions, served or not.
+    /// The schemas of all versions, served or not.
     schemas: Arc<[Arc<Schema>]>,
-    /// Whether versions differ in what they know. Where a webhook converts, which nobody asks here, each keeps what the others have.
+    /// Whether converting between versions prunes fields. It does not with the `Webhook` strategy: webhooks are not called, so pruning
+    /// would lose data.
     prunes: bool,
-    /// The revision of the definition: what was written later was held to it.
+    /// The CRD's revision. Objects written after it were validated against this schema.
     pub since: i64,
     pub retirement: RetirementSignal,
     pub list_kind: String,
     pub scale: Option<ScalePaths>,
-    /// Fields that objects may be selected by, each with a name that no other spec or version has for it: they may fill in something else.
+    /// The selectable fields, each with a cache key that is unique to this CRD generation and version, whose defaults may differ from
+    /// others'.
     pub selectable: Vec<(String, String)>,
-    /// What clients are told who still use this version, where it is going away.
+    /// The deprecation warning of this version.
     pub deprecation: Option<String>,
     columns: Vec<columns::Column>,
 }
@@ -43,24 +45,25 @@ impl CustomKind {
         self.schema.node()
     }
 
-    /// The type of another version, served or not.
+    /// The schema of another version, served or not.
     pub(crate) fn node_in(&self, api_version: &str) -> Option<Node<'_>> {
         let is_of_group = gvk::split_api_version(api_version).0 == self.schema.resource.group;
         self.schemas.iter().find(|schema| is_of_group && schema.is_of(api_version)).map(|schema| schema.node())
     }
 
-    /// What OpenAPI says of it is made of this.
+    /// The input for this version's OpenAPI documents.
     pub(crate) fn published(&self) -> Custom<'_> {
         Custom { resource: &self.schema.resource, list_kind: &self.list_kind, version: self.schema.version() }
     }
 
-    /// Changes when the type does.
+    /// A hash that changes with the schema and the selectable fields.
     pub(crate) fn hash(&self) -> &str {
         self.schema.hash()
     }
 
-    /// Makes of an object, which may have been stored for another version or under an older schema, one that could be written now. `is_own`: it was stored
-    /// for this version. Its defaults are those of the version that it was stored for, whichever is read.
+    /// Applies the current defaults and pruning to an object that may have been stored under an older schema or another version.
+    ///
+    /// `is_own` says that it was stored in this version. Defaults always come from the version that it was stored in.
     pub(crate) fn apply_current_schema(&self, value: &mut Value, is_own: bool) {
         let is_current = is_own && object_meta::text(value, "resourceVersion").parse::<i64>().is_ok_and(|revision| revision > self.since);
         if let Some(schema) = self.defaults_of(object_meta::api_version(value)) {
@@ -71,21 +74,21 @@ impl CustomKind {
         }
     }
 
-    /// Takes out what an apply has put into an object that has no fields by the schema: the merge lets that through.
+    /// Prunes the result of an apply. The merge accepts any field in an object whose schema lists no properties.
     pub(crate) fn prune_applied(&self, value: &mut Value) {
         if self.prunes {
             prune_unknown(self.node(), value);
         }
     }
 
-    /// Leaves of an object what the version knows in which it is stored.
+    /// Prunes an object by the storage version's schema.
     pub(crate) fn prune_for_storage(&self, value: &mut Value) {
         if let Some(stored) = self.schemas.iter().find(|schema| self.prunes && schema.version()["storage"] == true) {
             prune(stored.node(), value);
         }
     }
 
-    /// Whether a stored object of this version has anything that the schema does not know by now.
+    /// Whether a stored object of this version has fields that the current schema would prune.
     pub(crate) fn has_unknown(&self, object: &Object) -> bool {
         let schema = self.schema.written();
         let keeps = schema.is_null() || schema["x-kubernetes-preserve-unknown-fields"] == true;
@@ -101,9 +104,9 @@ impl CustomKind {
         custom::default(self.schema.written(), value);
     }
 
-    /// Whether a stored object lacks what the schema of its version has defaults for by now.
+    /// Whether a stored object lacks defaults that its version's current schema has.
     pub(crate) fn lacks_defaults(&self, object: &Object) -> bool {
-        // Most have none, and are served without being read.
+        // Most schemas have no defaults, and their objects are served without being parsed.
         self.defaults_of(object.api_version()).is_some_and(|schema| !custom::is_defaulted(schema, object.value()))
     }
 
@@ -112,12 +115,12 @@ impl CustomKind {
         self.schemas.iter().find(|schema| schema.is_of(api_version) && schema.has_defaults()).map(|schema| schema.written())
     }
 
-    /// Whether [`Self::validate`] is known to make no large machines.
+    /// Whether [`Self::validate`] is known to compile no large regular expressions.
     pub(crate) fn is_without_large_patterns(&self) -> bool {
         self.schema.is_without_large_patterns()
     }
 
-    /// What is wrong with an object that was `old` before, if it was anything.
+    /// Validates a new object, or an update of `old`.
     pub(crate) fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let Resource { group, kind, namespaced, .. } = &self.schema.resource;
         let mut errors = match old {
@@ -125,7 +128,7 @@ impl CustomKind {
             Some(old) => kinds::validate_update(group, kind, new, old, None),
         };
         self.schema.check(new, old, &mut errors);
-        // What a Scale is made of has to fit into one.
+        // The fields behind the scale subresource must fit a Scale's types.
         let at = |path: &Vec<String>| (format!(".{}", path.join(".")), path.iter().fold(new, |at, field| &at[field]));
         for (path, replicas) in self.scale.iter().flat_map(|scale| [&scale.spec_replicas, &scale.status_replicas]).map(at) {
             let words = match replicas.as_i64() {
@@ -153,7 +156,7 @@ impl CustomKind {
     }
 }
 
-/// What a value is, by the name that its type has in Go.
+/// Describes a value with the name of its Go type.
 fn describe_type(value: &Value) -> String {
     let name = match value {
         Value::String(_) => "string",
@@ -166,12 +169,12 @@ fn describe_type(value: &Value) -> String {
     format!("{} is of the type {name}", printed(value))
 }
 
-/// The endpoints of a CustomResourceDefinition: one a served version.
+/// Builds one handler for each served version of a CRD.
 pub(crate) fn handlers(crd: &Arc<Value>, retirement: &RetirementSignal) -> Vec<Arc<ResourceHandler>> {
     versions(crd, retirement, |version| version["served"] == true)
 }
 
-/// The version that objects are stored in, whether it is served or not. None where built-in objects lie in the place of those of the definition.
+/// Builds the handler of the storage version, whether it is served or not. Returns `None` if a built-in resource has the same name.
 pub(crate) fn stored_handler(served: &HandlerTable, crd: &Object) -> Option<Arc<ResourceHandler>> {
     let stored = versions(&crd.shared(), &RetirementSignal::default(), |version| version["storage"] == true).pop();
     stored.filter(|handler| !served.any_version(&handler.group, &handler.plural).is_some_and(|served| served.is_builtin()))
@@ -181,14 +184,14 @@ fn words(value: &Value) -> Vec<String> {
     value.as_array().into_iter().flatten().filter_map(|word| word.as_str().map(str::to_owned)).collect()
 }
 
-/// The names that a definition has. Until somebody has looked at them they are those that it asks for.
+/// The CRD's accepted names, or its requested names until the controller has accepted any.
 fn names(crd: &Value) -> &Value {
     let accepted = &crd["status"]["acceptedNames"];
     let has = |name: &str| accepted[name].as_str().is_some_and(|name| !name.is_empty());
     if has("plural") && has("kind") { accepted } else { &crd["spec"]["names"] }
 }
 
-/// The versions of a definition that are wanted. All of its versions are known to each.
+/// Builds the handlers of the versions that `is_wanted` selects. Each has the schemas of all versions.
 fn versions(crd: &Arc<Value>, retirement: &RetirementSignal, is_requested: fn(&Value) -> bool) -> Vec<Arc<ResourceHandler>> {
     let all = crd["spec"]["versions"].as_array().into_iter().flatten().enumerate();
     let schemas: Arc<[_]> =
@@ -204,7 +207,7 @@ fn resource(crd: &Value, version: &Value) -> Option<Resource> {
     let (group, plural, kind, name) =
         (spec["group"].as_str()?, names["plural"].as_str()?, names["kind"].as_str()?, version["name"].as_str()?);
     let stored = spec["versions"].as_array()?.iter().find(|version| version["storage"] == true)?;
-    // Discovery says that objects of a definition on its way out can only be looked at and deleted.
+    // Discovery lists only the read and delete verbs for a terminating CRD.
     let is_advertised = |verb: &&str| !(object_meta::is_terminating(crd) && matches!(*verb, "patch" | "create" | "update"));
     Some(Resource {
         group: group.to_owned(),
@@ -222,7 +225,7 @@ fn resource(crd: &Value, version: &Value) -> Option<Resource> {
     })
 }
 
-/// What the type of a version is called in OpenAPI.
+/// The name of a version's OpenAPI definition.
 fn type_name(group: &str, version: &str, kind: &str) -> String {
     let reversed: Vec<&str> = group.split('.').rev().collect();
     format!("{}.{version}.{kind}", reversed.join("."))
@@ -240,7 +243,7 @@ fn subresources(version: &Value, kind: GroupVersionKind) -> Vec<Subresource> {
     all
 }
 
-/// The definition's own words on a version that is going away, or those that name a better one.
+/// The warning for a deprecated version: the CRD's own text, or a default that names a newer version.
 fn deprecation(spec: &Value, version: &Value) -> Option<String> {
     if version["deprecated"] != true {
         return None;
@@ -258,7 +261,7 @@ fn deprecation(spec: &Value, version: &Value) -> Option<String> {
 
 fn custom_kind(crd: &Value, schema: &Arc<Schema>, schemas: &Arc<[Arc<Schema>]>, retirement: &RetirementSignal) -> CustomKind {
     let (spec, version, resource) = (&crd["spec"], schema.version(), &schema.resource);
-    // These are called JSONPaths too, but upstream only cuts them at their dots.
+    // These are called JSONPaths, but upstream only splits them at dots.
     let path = |text: &str| text.strip_prefix('.').unwrap_or(text).split('.').map(str::to_owned).collect::<Vec<_>>();
     let scale = version["subresources"].get("scale").map(|scale| ScalePaths {
         spec_replicas: path(scale["specReplicasPath"].as_str().unwrap_or_default()),
@@ -294,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_custom_kind_is_printed_as_its_definition_says() {
+    fn tables_use_the_crds_printer_columns() {
         let crd = json!({"spec": {
             "group": "sea.example", "scope": "Namespaced", "names": {"plural": "crowns", "kind": "Crown"},
             "versions": [
@@ -319,7 +322,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_kinds_with_large_patterns_wait_for_their_turn_and_hold_no_thread_meanwhile() {
+    async fn only_schemas_with_large_patterns_validate_exclusively() {
         for (pattern, is_checked) in [("^[a-z]+$", true), (r"^\pL{1,256}$", false)] {
             let schema = json!({"openAPIV3Schema": {"properties": {"a": {"pattern": pattern}}}});
             let version = json!({"name": "v1", "served": true, "storage": true, "schema": schema});
@@ -347,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_changes_a_schema_changes_its_hash() {
+    fn the_openapi_hash_changes_with_the_schema() {
         let hash = |plural: &str, more: Value| {
             let mut version = json!({"name": "v1", "served": true, "storage": true});
             version.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
@@ -364,14 +367,14 @@ mod tests {
     }
 
     #[test]
-    fn groups_of_definitions_come_by_name_behind_the_built_in_ones() {
+    fn custom_groups_are_sorted_after_built_in_groups() {
         let crd = |group: &str| {
             let names = json!({"plural": "crowns", "kind": "Crown"});
             let version = json!({"name": "v1", "served": true, "storage": true});
             json!({"spec": {"group": group, "scope": "Cluster", "names": names, "versions": [version]}})
         };
         let custom: Vec<_> = ["sea.example", "air.example"].into_iter().flat_map(|group| served(crd(group))).collect();
-        // What has no namespace cannot be selected by it.
+        // A cluster-scoped resource has no namespace to select by.
         assert_eq!(["metadata.name", "metadata.namespace"].map(|field| custom[0].selects_by(field)), [true, false]);
         let all = HandlerTable::builtin(&RuntimeConfig::default()).with_custom(custom);
         let groups: Vec<_> = all.groups().into_iter().map(|(group, _)| group).collect();
@@ -379,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_that_are_going_away_say_so() {
+    fn deprecated_versions_have_warnings() {
         let version = |name: &str, more: Value| {
             let mut version = json!({"name": name, "served": true, "storage": name == "v1"});
             version.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
@@ -397,7 +400,7 @@ mod tests {
         assert_eq!(messages, expected);
     }
 
-    /// The endpoint of a kind with this schema of its spec.
+    /// The handler of a custom resource whose `spec` has this schema.
     fn of_spec(spec: &Value) -> Arc<ResourceHandler> {
         let schema = json!({"type": "object", "properties": {"spec": spec}});
         let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}});
@@ -412,21 +415,21 @@ mod tests {
     }
 
     #[test]
-    fn what_was_stored_without_defaults_is_shown_with_them() {
+    fn stored_objects_are_served_with_current_defaults() {
         let handler =
             of_spec(&json!({"type": "object", "properties": {"pearls": {"type": "integer", "default": 3}, "name": {"type": "string"}}}));
         let (old, whole) = (crown(&json!({"name": "x"})), crown(&json!({"name": "x", "pearls": 3})));
         let served = |value: &Value| handler.serves_as_stored(&Object::unstored(value.clone()).unwrap());
         assert!(!served(&old) && served(&whole));
         assert_eq!(handler.to_served_version(&old), whole);
-        // To write down what was shown is no change of what is wanted.
+        // Writing back the served defaults is not a change of the spec.
         let mut new = whole.clone();
         handler.prepare_for_update(&mut new, &handler.with_current_schema(&old), "");
         assert_eq!(new["metadata"]["generation"], 1);
     }
 
     #[test]
-    fn to_be_stored_in_another_version_is_no_change_of_what_is_wanted() {
+    fn changing_the_stored_version_keeps_the_generation() {
         let handler = of_spec(&json!({"type": "object"}));
         let (mut old, mut new) = (crown(&json!({})), crown(&json!({})));
         old["apiVersion"] = json!("sea.example/v1alpha1");
@@ -435,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_schema_no_longer_knows_is_not_shown() {
+    fn fields_removed_from_the_schema_are_not_served() {
         let handler = of_spec(&json!({"type": "object", "properties": {"name": {"type": "string"}}}));
         let (now, then) = (crown(&json!({"name": "x"})), crown(&json!({"name": "x", "pearls": 3})));
         let served = |value: &Value| handler.serves_as_stored(&Object::unstored(value.clone()).unwrap());
@@ -443,7 +446,7 @@ mod tests {
         assert_eq!(handler.to_served_version(&then), now);
     }
 
-    /// Where a webhook would convert, nothing is lost though nobody asks it.
+    /// With the `Webhook` strategy nothing is pruned, since the webhook is not called.
     #[test]
     fn each_version_has_its_own_fields() {
         let version = |name: &str, own: &str| {
@@ -468,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_is_held_to_what_it_changes() {
+    fn validation_ratchets_on_unchanged_fields() {
         let handler =
             of_spec(&json!({"type": "object", "properties": {"pearls": {"type": "integer", "maximum": 5}, "name": {"type": "string"}}}));
         let messages = |new: &Value, old: &Value| {
@@ -484,7 +487,7 @@ mod tests {
         let mut other = old.clone();
         other["metadata"]["uid"] = json!("v");
         assert_eq!(messages(&other, &old), "metadata.uid: Invalid value: \"v\": field is immutable");
-        // What a schema wants is for the schema to say; what metadata is, is known.
+        // Decoding checks only the metadata's types. Schema validation checks the rest.
         assert_eq!(handler.mismatch(&crown(&json!({"pearls": "many"}))), None);
         let text = handler.mismatch(&json!({"metadata": {"labels": {"a": 1}}})).unwrap();
         assert!(text.reason.contains("json: cannot unmarshal number into Go struct field"), "{text:?}");

@@ -1,5 +1,4 @@
-//! The schemas of all versions of a definition. Some operators bring hundreds of kinds, most of which never have an object: nothing is made of a
-//! schema until somebody needs it.
+//! The schemas of a CRD's versions. They are compiled lazily, because some operators install hundreds of CRDs that never have an object.
 
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
@@ -9,23 +8,23 @@ use tricorn_schema::{Definitions, Node, Resource, Rooted, custom, openapi};
 
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
-/// The types that metadata is made of; every custom kind refers to them.
+/// The OpenAPI definitions behind ObjectMeta, which every custom resource refers to.
 static METADATA_TYPES: LazyLock<Map<String, Value>> = LazyLock::new(|| {
     let wanted = |name: &String| name.starts_with("io.k8s.apimachinery.pkg.apis.meta.v1.");
     openapi::described_definitions().into_iter().filter(|(name, _)| wanted(name)).collect()
 });
 
-/// The same, read.
+/// [`METADATA_TYPES`], compiled.
 static METADATA: LazyLock<Definitions> = LazyLock::new(|| Definitions::from_openapi(&json!({"definitions": *METADATA_TYPES})));
 
-/// What is said of a field of metadata.
+/// The description of a field of ObjectMeta.
 pub(super) fn metadata_description(field: &str) -> &'static str {
     METADATA_TYPES.get(OBJECT_META).and_then(|definition| definition["properties"][field]["description"].as_str()).unwrap_or_default()
 }
 
 /// The schema of one version.
 pub(super) struct Schema {
-    /// The definition, which the cache holds as well, and the place of this version in it.
+    /// The CRD, shared with the watch cache. `index` is this version's position in `spec.versions`.
     crd: Arc<Value>,
     index: usize,
     pub resource: Resource,
@@ -48,12 +47,12 @@ impl Schema {
         }
     }
 
-    /// All that the definition says of this version.
+    /// This version's entry in `spec.versions`.
     pub fn version(&self) -> &Value {
         &self.crd["spec"]["versions"][self.index]
     }
 
-    /// The schema as the definition has it.
+    /// The `openAPIV3Schema` as the CRD has it.
     pub fn written(&self) -> &Value {
         &self.version()["schema"]["openAPIV3Schema"]
     }
@@ -67,12 +66,12 @@ impl Schema {
         *self.has_defaults.get_or_init(|| custom::has_defaults(self.written()))
     }
 
-    /// Not known before the first check.
+    /// Returns `false` until the first validation has inspected the patterns.
     pub fn is_without_large_patterns(&self) -> bool {
         self.has_large_patterns.get() == Some(&false)
     }
 
-    /// Adds what the schema refuses of an object that was `old` before, if it was anything.
+    /// Appends the schema violations of a new object, or of an update of `old`.
     pub fn check(&self, new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
         self.has_large_patterns.get_or_init(|| custom::has_large_patterns(self.written()));
         custom::Rules::new(self.written()).check_object(new, old, errors);
@@ -83,7 +82,7 @@ impl Schema {
         self.types.get_or_init(|| METADATA.clone().with(&self.resource.definition, &custom::closed(self.definition()))).node()
     }
 
-    /// The whole type, with the fields that every object has.
+    /// The schema with `apiVersion`, `kind` and `metadata` added.
     fn definition(&self) -> Value {
         let schema = self.written();
         let mut definition =
@@ -92,7 +91,7 @@ impl Schema {
         definition
     }
 
-    /// Changes when the type does.
+    /// A hash that changes with the schema and the selectable fields.
     pub fn hash(&self) -> &str {
         self.hash.get_or_init(|| {
             data_encoding::HEXUPPER.encode(&Sha256::digest(format!("{}{}", self.written(), self.version()["selectableFields"])))

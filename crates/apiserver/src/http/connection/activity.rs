@@ -1,4 +1,4 @@
-//! Which requests are under way on a connection, and whether it is idle or its client frozen.
+//! Tracks a connection's open requests, to detect that it is idle or that its client has stopped reading.
 
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
@@ -10,11 +10,12 @@ use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// A connection is idle when nothing has been asked on it for so long, as upstream has it.
+/// A connection without requests for this long is idle, as upstream.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// A client of HTTP/1 is frozen when there has been no room for more of its answer for so long. It has no pings, and a full socket is how it reads slowly.
+/// An HTTP/1 client that has read nothing of a response for this long is stalled. HTTP/1 has no pings, and a full socket buffer alone only
+/// means a slow reader.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_mins(10);
-/// An answer that is no longer is given to the connection at once.
+/// A response up to this size is handed to the connection at once, and not tracked.
 const SHORT_RESPONSE_BYTES: u64 = 64 << 10;
 
 /// The requests of a connection.
@@ -25,23 +26,23 @@ pub(super) struct Requests(Arc<Counts>);
 struct Counts {
     open: AtomicUsize,
     done: AtomicUsize,
-    /// Of a long answer in HTTP/1.
+    /// Which side a large HTTP/1 response is waiting for.
     waiting_for: AtomicU8,
 }
 
-/// Whose turn it is: the server's, the client's, which has been given a piece, or the client's since the last look.
+/// The values of `waiting_for`: the server's next frame, the client reading a frame, or the client ever since the last check.
 const SERVER: u8 = 0;
 const CLIENT: u8 = 1;
 const CLIENT_STALLED: u8 = 2;
 
 impl Requests {
-    /// One has come.
+    /// Registers a new request.
     pub fn begin(&self, version: Version) -> OpenRequest {
         self.0.open.fetch_add(1, Ordering::Relaxed);
         OpenRequest { counts: self.0.clone(), is_http1: version < Version::HTTP_2 }
     }
 
-    /// Waits until the connection is idle. That is seen when it has been so for up to twice as long.
+    /// Resolves when the connection is idle. Detection can take twice the timeout.
     pub async fn idle(&self) {
         loop {
             let before = self.0.done.load(Ordering::Relaxed);
@@ -52,7 +53,7 @@ impl Requests {
         }
     }
 
-    /// Waits until the client is frozen. That, too, is seen when it has been so for up to twice as long.
+    /// Resolves when the client is stalled. Detection can take twice the timeout.
     pub async fn stalled(&self) {
         while self.0.waiting_for.compare_exchange(CLIENT, CLIENT_STALLED, Ordering::Relaxed, Ordering::Relaxed) != Err(CLIENT_STALLED) {
             tokio::time::sleep(STALL_TIMEOUT).await;
@@ -60,15 +61,15 @@ impl Requests {
     }
 }
 
-/// A request, for as long as it is worked on.
+/// Counts a request as open until it is dropped.
 pub(super) struct OpenRequest {
     counts: Arc<Counts>,
-    /// It has the connection to itself. In HTTP/2 a client may leave one answer unread, and read others.
+    /// Only HTTP/1 stalls. An HTTP/2 client may leave one response unread and read others.
     is_http1: bool,
 }
 
 impl OpenRequest {
-    /// The answer. While a long one is sent, or a watch goes on, the request is still under way.
+    /// Keeps the request open while a large response or a watch is being sent.
     pub fn attach(self, response: Response<Body>) -> Response<Body> {
         match response.body().size_hint().exact() {
             Some(length) if length <= SHORT_RESPONSE_BYTES => response,

@@ -1,4 +1,4 @@
-//! A connection with its place among all that may be open. An upgraded one outlives its HTTP, and so does the place.
+//! A stream that holds a connection permit. An upgraded connection outlives its HTTP session, so the permit belongs to the stream.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

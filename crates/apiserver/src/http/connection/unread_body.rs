@@ -1,5 +1,7 @@
-//! Bodies that nobody has read, as when a request is refused at once. In HTTP/1 the next request lies behind such a body: hyper would close the
-//! connection without a word, and a client that sends head and body one after the other, as Python's do, would fail with its next request.
+//! Drains request bodies that no handler has read, as when a request is rejected early.
+//!
+//! In HTTP/1 the next request follows that body, so hyper would close the connection unannounced. A client that sends headers and body
+//! separately, as Python's do, would then fail on its next request.
 
 use crate::http::request_body::MAX_BODY_BYTES;
 use axum::body::Body;
@@ -15,21 +17,21 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// So much is read for nothing to keep a connection, and so long is waited for it. Who is cut off while sending never sees the refusal.
+/// The limits on draining a body. A client that is disconnected while it sends never sees the error response.
 const MAX_DRAIN_BYTES: usize = MAX_BODY_BYTES;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A body that is handed back if it is dropped before its end.
+/// A body that is sent back to [`UnreadBody`] if it is dropped before its end.
 struct RecoverableBody(Option<(Incoming, oneshot::Sender<Incoming>)>);
 
-/// Where it comes back.
+/// Receives the rest of a body that the handler dropped.
 pub(super) struct UnreadBody {
     body: oneshot::Receiver<Incoming>,
-    /// The client sends it only when it is asked to.
+    /// With `Expect: 100-continue`, the client sends the body only when asked to.
     expects_continue: bool,
 }
 
-/// The request for whoever answers it.
+/// Wraps the body of an HTTP/1 request, so that its unread part can be drained.
 pub(super) fn track(request: Request<Incoming>) -> (Request<Body>, Option<UnreadBody>) {
     if request.version() > Version::HTTP_11 || request.body().is_end_stream() {
         return (request.map(Body::new), None);
@@ -40,7 +42,7 @@ pub(super) fn track(request: Request<Incoming>) -> (Request<Body>, Option<Unread
 }
 
 impl UnreadBody {
-    /// Reads the rest, or else has the answer say that it is the last one.
+    /// Reads the rest of the body, or else adds `Connection: close` to the response.
     pub(super) async fn drain(mut self, response: &mut Response<Body>) {
         let Ok(rest) = self.body.try_recv() else { return };
         let read = Limited::new(rest, MAX_DRAIN_BYTES).into_data_stream().try_for_each(|_| std::future::ready(Ok(())));

@@ -1,4 +1,4 @@
-//! May this be done?
+//! SubjectAccessReview, its local and self variants, and SelfSubjectRulesReview.
 
 use crate::auth::Authorization;
 use crate::context::RequestContext;
@@ -18,7 +18,7 @@ fn strings(value: &Value) -> Vec<String> {
     value.as_array().into_iter().flatten().filter_map(|word| word.as_str().map(str::to_owned)).collect()
 }
 
-/// Refuses a review of this kind, sent to this namespace, that does not ask one thing about somebody.
+/// Validates a review of `kind` that was posted to `namespace`.
 pub(super) fn check(kind: &str, namespace: &str, review: &Value) -> Result<(), Status> {
     let spec = &review["spec"];
     let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
@@ -57,7 +57,7 @@ pub(super) fn check(kind: &str, namespace: &str, review: &Value) -> Result<(), S
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid("authorization.k8s.io", kind, "", errors)) }
 }
 
-/// SubjectAccessReview, and the local one: about anybody.
+/// Evaluates a SubjectAccessReview or LocalSubjectAccessReview.
 pub(super) fn subject(authorization: &Authorization, spec: &Value) -> Result<Value, Status> {
     let extra: BTreeMap<String, Vec<String>> =
         spec["extra"].as_object().into_iter().flatten().map(|(key, values)| (key.to_lowercase(), strings(values))).collect();
@@ -67,7 +67,7 @@ pub(super) fn subject(authorization: &Authorization, spec: &Value) -> Result<Val
     decide(authorization, &user, spec)
 }
 
-/// Whether a user may do what a review asks about.
+/// Authorizes the attributes in a review's spec for `user`, and returns the review's status.
 pub(super) fn decide(authorization: &Authorization, user: &UserInfo, spec: &Value) -> Result<Value, Status> {
     let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
     let attributes = if resource.is_object() {
@@ -92,7 +92,7 @@ pub(super) fn decide(authorization: &Authorization, user: &UserInfo, spec: &Valu
     Ok(status)
 }
 
-/// SelfSubjectRulesReview: all that the asker may do in a namespace.
+/// Evaluates a SelfSubjectRulesReview: the caller's permissions in a namespace.
 pub(super) fn rules(authorization: &Authorization, context: &RequestContext, spec: &Value) -> Result<Value, Status> {
     let namespace = text(spec, "namespace");
     if namespace.is_empty() {

@@ -1,11 +1,11 @@
-//! Who is it?
+//! TokenReview and SelfSubjectReview.
 
 use crate::auth::Authenticator;
 use crate::context::RequestContext;
 use serde_json::{Value, json};
 use tricorn_meta::{Status, UserInfo};
 
-/// TokenReview: whose token is this?
+/// Evaluates a TokenReview.
 pub(super) async fn token(authenticator: &Authenticator, spec: &Value) -> Result<Value, Status> {
     let token = spec["token"]
         .as_str()
@@ -21,7 +21,7 @@ pub(super) async fn token(authenticator: &Authenticator, spec: &Value) -> Result
     })
 }
 
-/// SelfSubjectReview: who am I?
+/// Evaluates a SelfSubjectReview.
 pub(super) fn own(context: &RequestContext) -> Value {
     json!({"userInfo": info(&context.user)})
 }

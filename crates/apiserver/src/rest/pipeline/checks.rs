@@ -9,7 +9,7 @@ use tricorn_meta::json::equal;
 use tricorn_meta::{FieldError, FieldPath, GroupVersionKind, Status};
 use tricorn_registry::Object;
 
-/// Refuses a whole object that does not say its own name, though the path does.
+/// Rejects a complete object that has no name, even though the URL has one.
 pub(crate) fn check_named(target: Target<'_>, value: &Value) -> Result<(), Status> {
     if !object_meta::text(value, "name").is_empty() {
         return Ok(());
@@ -17,17 +17,17 @@ pub(crate) fn check_named(target: Target<'_>, value: &Value) -> Result<(), Statu
     Err(Status::bad_request(format!("the name of the object ({} based on URL) was undeterminable: name must be provided", target.name)))
 }
 
-/// Refuses a change that does not say which version it was made for, where its kind wants that.
+/// Rejects an update without `resourceVersion`, if the resource requires one.
 pub(crate) fn check_versioned(Target { handler, name, .. }: Target<'_>, value: &Value) -> Result<(), Status> {
     if handler.allows_unconditional_update() || !matches!(object_meta::text(value, "resourceVersion"), "" | "0") {
         return Ok(());
     }
     let error = FieldError::invalid(&FieldPath::new("metadata.resourceVersion"), 0, "must be specified for an update");
-    // Upstream names the resource here, where other refusals of this sort name the kind.
+    // Upstream names the resource here, although other Invalid errors name the kind.
     Err(Status::invalid(&handler.group, &handler.plural, name, vec![error]))
 }
 
-/// Refuses what says that it belongs in another namespace than that of the path.
+/// Rejects an object whose namespace differs from the URL's.
 pub(crate) fn check_namespace(target: Target<'_>, value: &Value) -> Result<(), Status> {
     let namespace = object_meta::text(value, "namespace");
     if namespace.is_empty() || namespace == target.namespace || !target.handler.namespaced {
@@ -36,7 +36,7 @@ pub(crate) fn check_namespace(target: Target<'_>, value: &Value) -> Result<(), S
     Err(Status::bad_request("the namespace of the provided object does not match the namespace sent on the request"))
 }
 
-/// The refusal of an object of a custom kind that does not say so. Only built-in ones may leave that to the path.
+/// The error for a custom object with a wrong or missing `kind`. Only built-in objects may omit it.
 fn wrong_kind(target: Target<'_>, value: &Value, sent_kind: &str) -> Status {
     let kind = &target.handler.kind;
     if sent_kind.is_empty() {
@@ -46,12 +46,13 @@ fn wrong_kind(target: Target<'_>, value: &Value, sent_kind: &str) -> Status {
     Status::invalid(&target.handler.group, sent_kind, object_meta::text(value, "name"), vec![error])
 }
 
-/// Checks type and place of what a client sent, and writes them in where they are missing. Its numbers are written as they will be stored.
+/// Checks an incoming object's `apiVersion`, `kind`, namespace and name against the URL, and fills in those that are missing. Also
+/// normalizes the numbers of a custom object.
 pub(crate) fn complete_from_url(target: Target<'_>, value: &mut Value) -> Result<(), Status> {
     let handler = target.handler;
     if !handler.is_builtin() {
         tricorn_schema::normalize_custom(value);
-        // Its metadata have the type of everybody's, in which `name:` in YAML is an empty text.
+        // ObjectMeta is typed even here, so a label without a value in YAML is an empty string.
         for field in ["labels", "annotations"] {
             let map = value.get_mut("metadata").and_then(|metadata| metadata.get_mut(field)?.as_object_mut());
             let texts = map.into_iter().flat_map(|map| map.values_mut());
@@ -109,12 +110,13 @@ pub(crate) fn complete_from_url(target: Target<'_>, value: &mut Value) -> Result
     Ok(())
 }
 
-/// The refusal of an object with these errors.
+/// The Invalid error for these field errors.
 pub(super) fn invalid(target: Target<'_>, errors: Vec<FieldError>) -> Status {
     Status::invalid(target.handler.stored_group(), &target.handler.kind, target.name, errors)
 }
 
-/// The refusal of what was meant for an object with another `what`. These are the words of upstream's store: logs are searched for them.
+/// The conflict for a failed UID or resourceVersion precondition. The text is that of upstream's storage layer, since people search logs
+/// for it.
 pub(crate) fn precondition_failed(target: Target<'_>, what: &str, wanted: &str, there: &str) -> Status {
     let Target { handler, namespace, name, .. } = target;
     let why = format!(
@@ -125,32 +127,32 @@ pub(crate) fn precondition_failed(target: Target<'_>, what: &str, wanted: &str, 
     Status::conflict(&handler.group, &handler.plural, name, why)
 }
 
-/// Refuses an update that was made for another object, or for an older state of it.
+/// Rejects an update whose UID or `resourceVersion` does not match the stored object.
 pub(super) fn check_identity(write: Write<'_>, old: &Object, new: &Value) -> Result<(), Status> {
     let handler = write.target.handler;
     let (name, uid, version) = (old.name(), object_meta::text(new, "uid"), object_meta::text(new, "resourceVersion"));
-    let is_of_another = !uid.is_empty() && uid != old.uid();
-    if is_of_another && !write.context.is_patch() {
+    let is_other_uid = !uid.is_empty() && uid != old.uid();
+    if is_other_uid && !write.context.is_patch() {
         return Err(precondition_failed(write.target, "UID", uid, old.uid()));
     }
     if !version.is_empty() && version != "0" && version != old.revision().to_string() {
         return Err(Status::modified(&handler.group, &handler.plural, name));
     }
-    if is_of_another {
-        // Controllers patch with the uid of the object that they know, and take this for its end.
+    if is_other_uid {
+        // Controllers patch with the UID that they know, and take this error to mean that the object is gone.
         let error = FieldError::invalid(&FieldPath::new("metadata.uid"), uid, "field is immutable");
         return Err(invalid(write.target, vec![error]));
     }
     Ok(())
 }
 
-/// Whether a write would change nothing but its own time.
+/// Whether a write would change nothing but timestamps in `managedFields`.
 pub(super) fn is_unchanged(old: &Value, new: &Value) -> bool {
     let (Some(old), Some(new)) = (old.as_object(), new.as_object()) else { return false };
     if old.len() != new.len() {
         return false;
     }
-    // Metadata come first in an object, and the status last: most writes differ sooner from that end.
+    // Compare from the end: the status comes last, and most writes change it.
     new.iter().rev().all(|(field, value)| match (field.as_str(), old.get(field)) {
         ("metadata", Some(before)) => same_metadata(before, value),
         (_, before) => before.is_some_and(|before| equal(before, value)),
@@ -169,7 +171,7 @@ fn same_metadata(old: &Value, new: &Value) -> bool {
     })
 }
 
-/// Of managed fields.
+/// Compares two `managedFields` lists.
 fn equal_ignoring_times(old: &Value, new: &Value) -> bool {
     let (Some(old), Some(new)) = (old.as_array(), new.as_array()) else { return false };
     let has = |one: &Value, other: &Value| other.as_object().into_iter().flatten().all(|(key, value)| key == "time" || one[key] == *value);

@@ -1,5 +1,4 @@
-//! Reading what clients send as objects: what the kind does not know goes, what has the wrong JSON type is refused, and the client is told what is not
-//! right with the fields, as loudly as it asked.
+//! Prunes unknown fields, rejects values of the wrong JSON type, and reports unknown and duplicate fields as `fieldValidation` asks.
 
 use crate::codec::decode::{Duplicates, cannot_be_handled};
 use crate::context::RequestContext;
@@ -8,10 +7,10 @@ use crate::rest::options::{FieldValidation, WriteParameters};
 use serde_json::Value;
 use tricorn_meta::Status;
 
-/// A client is told of this many fields at most.
+/// At most this many fields are reported.
 const MAX_FIELD_ERRORS: usize = 100;
 
-/// Takes out what the kind does not know, and refuses what has the wrong JSON type. `twice` is what the document says twice.
+/// Prunes and type-checks the body of a create or update, and reports its unknown and duplicate fields.
 pub(crate) fn prune(
     context: &RequestContext,
     handler: &ResourceHandler,
@@ -20,7 +19,8 @@ pub(crate) fn prune(
     duplicates: &Duplicates,
 ) -> Result<(), Status> {
     let refused = |why: String| cannot_be_handled(&handler.kind, &handler.version, &why);
-    // Upstream reads built-in kinds once, and finds both as it goes along. Of custom kinds it looks for what is unknown afterwards.
+    // Upstream finds both kinds of error in one pass for built-in kinds, so they come in document order. For custom resources, unknown
+    // fields come last.
     let whole = (handler.is_builtin() && !duplicates.fields.is_empty()).then(|| value.clone());
     let unknown = prune_and_check(handler, value).map_err(refused)?;
     let field_errors = match whole {
@@ -30,7 +30,7 @@ pub(crate) fn prune(
     apply_field_validation(context, parameters, &duplicates.lines, field_errors).map_err(refused)
 }
 
-/// The same for what a patch has made, with the complaints of the patch itself. Of a refusal the bare reason.
+/// Like [`prune`], for the result of a patch. `field_errors` are those of the patch document. An error is the bare reason.
 pub(crate) fn read(
     context: &RequestContext,
     handler: &ResourceHandler,
@@ -43,18 +43,18 @@ pub(crate) fn read(
     apply_field_validation(context, parameters, &[], field_errors.collect())
 }
 
-/// Leaves what the kind knows; answers the paths of the rest, or what has the wrong type.
+/// Prunes unknown fields and returns their paths, or fails with the reason for a type mismatch.
 fn prune_and_check(handler: &ResourceHandler, value: &mut Value) -> Result<Vec<String>, String> {
     let unknown = handler.prune(value);
     handler.mismatch(value).map_or(Ok(unknown), |wrong| Err(wrong.reason))
 }
 
-/// The complaint of a field that the kind does not know.
+/// The message for an unknown field.
 pub(crate) fn unknown_field(path: &str) -> String {
     format!("unknown field \"{path}\"")
 }
 
-/// Says what is not right with the fields of a document, as loudly as the client asked.
+/// Reports field errors as warnings, as an error or not at all, according to `fieldValidation`.
 pub(crate) fn report_field_errors(
     context: &RequestContext,
     parameters: &WriteParameters,
@@ -65,7 +65,7 @@ pub(crate) fn report_field_errors(
     apply_field_validation(context, parameters, &[], field_errors).map_err(|why| cannot_be_handled(kind, version, &why))
 }
 
-/// The same, with what YAML says twice, and the bare reason of a refusal.
+/// Like [`report_field_errors`], with YAML's duplicate keys in `lines`. An error is the bare reason.
 pub(crate) fn apply_field_validation(
     context: &RequestContext,
     parameters: &WriteParameters,
@@ -85,22 +85,22 @@ pub(crate) fn apply_field_validation(
     Ok(())
 }
 
-/// All that YAML says twice, in one piece.
+/// Joins YAML's duplicate key errors as Go's parser does.
 pub(crate) fn unmarshal_errors(lines: &[String]) -> String {
     format!("yaml: unmarshal errors:\n  {}", lines.join("\n  "))
 }
 
-/// The complaints in the order in which the document gives cause for them. What is unknown is not looked into, so nothing in it is there twice.
+/// Sorts field errors into document order. Duplicates inside an unknown field are omitted, since upstream does not descend into it.
 fn in_order(whole: &Value, unknown: &[String], duplicates: &[String]) -> Vec<String> {
     let is_below = |path: &str, other: &str| path.strip_prefix(other).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']));
-    let seen_twice = duplicates.iter().filter(|path| !unknown.iter().any(|other| is_below(path, other)));
+    let visible_duplicates = duplicates.iter().filter(|path| !unknown.iter().any(|other| is_below(path, other)));
     let unknown = unknown.iter().take(MAX_FIELD_ERRORS).map(|path| (position(whole, path), unknown_field(path)));
-    let mut all: Vec<_> = unknown.chain(seen_twice.map(|path| (position(whole, path), Duplicates::message(path)))).collect();
+    let mut all: Vec<_> = unknown.chain(visible_duplicates.map(|path| (position(whole, path), Duplicates::message(path)))).collect();
     all.sort();
     all.into_iter().map(|(_, message)| message).collect()
 }
 
-/// Where a path leads: the number of each step among its neighbours.
+/// The position of a path in the document: the index of each segment among its siblings.
 fn position<'a>(mut value: &'a Value, mut path: &'a str) -> Vec<usize> {
     let mut position = Vec::new();
     while let Some((number, inner, rest)) = step(value, path) {
@@ -142,7 +142,7 @@ mod tests {
             {"name": "c", "image": "i", "unknownNested": 1, "imagePullPolicy": "Always", "imagePullPolicy": "Never"}]}}}}"#;
     const YAML: &str = "metadata: {name: d}\nspec:\n  paused: true\n  paused: false\n  replicas: 1\n  replicas: 2\n  foo: 1\n";
 
-    /// The code, the message and the warnings.
+    /// Returns the status code, the message and the warnings.
     async fn send(api: &TestApi, method: &str, uri: &str, media: &str, body: &'static str) -> (u16, String, Vec<String>) {
         let response = api.request(Request::builder().method(method).uri(uri).header(CONTENT_TYPE, media), Body::from(body)).await;
         let text = |value: &http::HeaderValue| value.to_str().unwrap().replace('\\', "");
@@ -152,9 +152,9 @@ mod tests {
         (code, body["message"].as_str().unwrap_or_default().to_owned(), warnings)
     }
 
-    /// The documents and their complaints are those of upstream's own tests.
+    /// The documents and expected errors match upstream's integration tests.
     #[tokio::test(flavor = "multi_thread")]
-    async fn complaints_come_in_the_order_of_the_document() {
+    async fn field_errors_come_in_document_order() {
         let api = TestApi::start().await;
         let expected = [
             r#"unknown field "spec.unknown1""#,
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn what_a_patch_says_twice_makes_it_invalid() {
+    async fn strict_validation_rejects_duplicates_in_a_patch() {
         let api = TestApi::start().await;
         let maps = "/api/v1/namespaces/default/configmaps";
         api.create(maps, &json!({"metadata": {"name": "a"}})).await;
@@ -184,15 +184,15 @@ mod tests {
         let steps = r#"[{"op": "add", "path": "/foo", "value": 1, "strange": 1, "op": "add"}]"#;
         let applied = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\ndata:\n  a: b\n  a: c\n";
         let both = r#"strict decoding error: duplicate field "data.a", unknown field "foo""#;
-        let of_steps =
+        let json_patch_errors =
             r#"strict decoding error: json patch unknown field "[0].strange", json patch duplicate field "[0].op", unknown field "foo""#;
-        let of_lines =
+        let yaml_errors =
             "error strict decoding patch: error converting YAML to JSON: yaml: unmarshal errors:\n  line 6: key \"a\" already set in map";
         for (media, body, code, expected) in [
             ("application/merge-patch+json", duplicates, 422, both),
             ("application/strategic-merge-patch+json", duplicates, 422, both),
-            ("application/json-patch+json", steps, 422, of_steps),
-            ("application/apply-patch+yaml", applied, 400, of_lines),
+            ("application/json-patch+json", steps, 422, json_patch_errors),
+            ("application/apply-patch+yaml", applied, 400, yaml_errors),
         ] {
             let (found, why, _) = send(&api, "PATCH", &strict, media, body).await;
             assert!(found == code && why.ends_with(expected), "{media}: {found} {why}");

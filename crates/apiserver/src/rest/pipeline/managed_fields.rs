@@ -1,4 +1,4 @@
-//! Whose the fields of an object are.
+//! Field ownership (`managedFields`) and server-side apply.
 
 use super::WritePipeline;
 use crate::codec::decode::cannot_be_handled;
@@ -11,7 +11,7 @@ use tricorn_meta::{Status, gvk};
 use tricorn_patch::{Versioned, Versions, Writer, apply, reset_custom_fields, reset_fields, track_update};
 use tricorn_schema::Node;
 
-/// The versions that the kind of an endpoint has. Who wrote in one that is no longer served still owns their fields.
+/// The versions of a handler's resource. For custom resources they include unserved ones, whose managers still own their fields.
 struct ServedVersions<'a> {
     handler: &'a ResourceHandler,
     all: Arc<HandlerTable>,
@@ -36,7 +36,7 @@ impl Versions for ServedVersions<'_> {
 }
 
 impl Target<'_> {
-    /// Has `record` note whose fields these are now: it is told who writes here, and how.
+    /// Calls `record` with the description of this write's field manager.
     fn as_writer<T>(&self, parameters: &WriteParameters, record: impl FnOnce(&Writer<'_>) -> T) -> T {
         let handler = self.handler;
         let reset = match handler.is_builtin() {
@@ -61,7 +61,7 @@ impl WritePipeline {
         ServedVersions { handler, all: self.storage.handlers.load_full() }
     }
 
-    /// Records whose fields these are now.
+    /// Updates `managedFields` of `new` for a write that is not an apply.
     pub(crate) fn track_managed_fields(&self, target: Target<'_>, old: Option<&Value>, new: &mut Value, parameters: &WriteParameters) {
         let served = self.served(target.handler);
         let kind = Versioned::new(target.handler.node(), &served);
@@ -70,7 +70,7 @@ impl WritePipeline {
             if is_request_version(new) && old.is_none_or(is_request_version) {
                 return track_update(kind, old, new, writer);
             }
-            // Who writes in a version owns fields of that version, whatever the object is stored in.
+            // A manager owns fields in the version that it wrote in, whatever the storage version is.
             let old = old.map(|old| served.convert(old, writer.api_version));
             let mut served_form = served.convert(new, writer.api_version);
             track_update(kind, old.as_ref(), &mut served_form, writer);
@@ -81,7 +81,7 @@ impl WritePipeline {
         });
     }
 
-    /// What an apply of a configuration makes of `live`, with its owners. All are in the version of the request.
+    /// Applies `configuration` to `live` and returns the result with its `managedFields`. All three are in the request's version.
     pub(crate) fn applied(
         &self,
         target: Target<'_>,
@@ -95,7 +95,7 @@ impl WritePipeline {
         if let Some(kind) = target.handler.custom_kind() {
             kind.prune_applied(&mut new);
         }
-        // To the merge every number is as good as another, and every text.
+        // The merge does not check number ranges or string formats.
         match target.handler.mismatch(&new) {
             Some(wrong) => Err(cannot_be_handled(&target.handler.kind, &target.handler.version, &wrong.reason)),
             None => Ok(new),
@@ -125,7 +125,7 @@ mod tests {
         let owned = json!({"f:maxReplicas": {}, "f:minReplicas": {}, "f:scaleTargetRef": {}, "f:targetCPUUtilizationPercentage": {}});
         assert_eq!(entry(&made, "one")["fieldsV1"], json!({"f:spec": owned}), "{made}");
 
-        // What was not touched in the owner's version stays the owner's.
+        // A field that is unchanged in its owner's version keeps that owner.
         let utilization = |share: u32| {
             let target = json!({"type": "Utilization", "averageUtilization": share});
             json!({"spec": {"metrics": [{"type": "Resource", "resource": {"name": "cpu", "target": target}}]}})
@@ -147,9 +147,9 @@ mod tests {
         api.stop().await;
     }
 
-    /// Whoever applies later may set what nobody owns.
+    /// A later apply can set unowned fields without a conflict.
     #[tokio::test]
-    async fn what_the_server_fills_in_is_nobodys() {
+    async fn server_set_fields_have_no_owner() {
         let api = TestApi::start().await;
         let namespace = api.create("/api/v1/namespaces?fieldManager=m", &json!({"metadata": {"name": "n"}})).await;
         let labels = json!({".": {}, "f:kubernetes.io/metadata.name": {}});
@@ -162,7 +162,7 @@ mod tests {
         let owned = json!({"f:spec": {
             "f:internalTrafficPolicy": {}, "f:ports": {".": {}, "k:{\"port\":80,\"protocol\":\"TCP\"}": port}, "f:sessionAffinity": {}, "f:type": {}}});
         assert_eq!(entry(&service, "m")["fieldsV1"], owned);
-        // Whoever leaves out the address changes nothing.
+        // Omitting the cluster IP is not a change.
         if let Some(spec) = service["spec"].as_object_mut() {
             spec.retain(|field, _| !matches!(field.as_str(), "clusterIP" | "clusterIPs"));
         }
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_wrote_in_a_version_that_is_not_served_is_forgotten() {
+    async fn managers_of_unserved_versions_are_dropped() {
         let api = TestApi::start().await;
         let maps = "/api/v1/namespaces/default/configmaps";
         let entry_in = |version: &str| {

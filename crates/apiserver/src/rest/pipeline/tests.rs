@@ -7,7 +7,7 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const OTHER_UID: &str = "11111111-2222-3333-4444-555555555555";
 
 #[tokio::test]
-async fn who_finds_a_name_taken_is_told_what_to_hope_for() {
+async fn name_conflicts_say_whether_a_retry_can_help() {
     let api = TestApi::start().await;
     api.create(MAPS, &json!({"metadata": {"name": "a", "finalizers": ["example.com/keep"]}})).await;
     let (code, err) = api.post(MAPS, &json!({"metadata": {"name": "a"}})).await;
@@ -22,9 +22,9 @@ async fn who_finds_a_name_taken_is_told_what_to_hope_for() {
     api.stop().await;
 }
 
-/// Upstream's controllers tell by the reason of a refused patch that the object which they knew is gone.
+/// Upstream's controllers use the reason of a rejected patch to detect that their object is gone.
 #[tokio::test]
-async fn what_is_meant_for_another_object_is_refused() {
+async fn a_wrong_uid_is_rejected() {
     let api = TestApi::start().await;
     let uid = api.create(MAPS, &json!({"metadata": {"name": "a"}})).await["metadata"]["uid"].clone();
     let (one, other) = (format!("{MAPS}/a"), json!({"metadata": {"name": "a", "uid": OTHER_UID}}));
@@ -48,7 +48,7 @@ async fn what_is_meant_for_another_object_is_refused() {
 }
 
 #[tokio::test]
-async fn a_whole_object_says_its_name_itself() {
+async fn a_complete_object_must_carry_its_name() {
     let api = TestApi::start().await;
     let (one, managed) = (format!("{MAPS}/a"), format!("{MAPS}/a?fieldManager=m"));
     let nameless = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"a": "b"}});
@@ -61,26 +61,28 @@ async fn a_whole_object_says_its_name_itself() {
         let why = "the name of the object (a based on URL) was undeterminable: name must be provided";
         assert_eq!((code, err["message"].as_str()), (400, Some(why)));
     }
-    // What is there has one already.
+    // An apply to an existing object can omit the name.
     assert_eq!(apply().await.0, 200);
     api.stop().await;
 }
 
-/// Upstream looks at the namespace before the name, and has the same words for every verb.
+/// Upstream checks the namespace before the name, with the same message for every verb.
 #[tokio::test]
 async fn nothing_is_written_into_another_namespace() {
     let api = TestApi::start().await;
-    let (one, elsewhere) = (format!("{MAPS}/a"), json!({"metadata": {"name": "b", "namespace": "other"}}));
+    let (one, other_namespace) = (format!("{MAPS}/a"), json!({"metadata": {"name": "b", "namespace": "other"}}));
     api.create(MAPS, &json!({"metadata": {"name": "a"}})).await;
     let why = "the namespace of the provided object does not match the namespace sent on the request";
-    for (code, err) in [api.post(MAPS, &elsewhere).await, api.put(&one, &elsewhere).await, api.patch(&one, &elsewhere).await] {
+    for (code, err) in
+        [api.post(MAPS, &other_namespace).await, api.put(&one, &other_namespace).await, api.patch(&one, &other_namespace).await]
+    {
         assert_eq!((code, err["message"].as_str()), (400, Some(why)));
     }
     api.stop().await;
 }
 
 #[tokio::test]
-async fn only_what_is_there_needs_a_version_to_be_updated() {
+async fn a_missing_object_is_reported_before_a_missing_resource_version() {
     let api = TestApi::start().await;
     let all = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let name = "crowns.sea.example";
@@ -96,9 +98,9 @@ async fn only_what_is_there_needs_a_version_to_be_updated() {
     api.stop().await;
 }
 
-/// Upstream's controllers take an object that is gone for one that is another by now.
+/// Upstream's controllers treat a deleted object like a replaced one.
 #[tokio::test]
-async fn what_is_gone_is_not_what_was_meant() {
+async fn a_uid_precondition_fails_for_a_missing_object() {
     let api = TestApi::start().await;
     let (one, lease) = (format!("{MAPS}/a"), "/apis/coordination.k8s.io/v1/namespaces/default/leases/a");
     for path in [one.as_str(), lease] {
@@ -108,7 +110,7 @@ async fn what_is_gone_is_not_what_was_meant() {
         assert!(err["message"].as_str().is_some_and(|text| text.ends_with(&why)), "{err}");
     }
     assert_eq!(api.put(&one, &json!({"metadata": {"name": "a"}})).await.0, 404);
-    // Some kinds are made then, whatever version their writer knew of. A creation as such knows of none.
+    // Create on update ignores `resourceVersion`. A plain create rejects it.
     let versioned = json!({"metadata": {"name": "a", "resourceVersion": "1"}});
     assert_eq!(api.put(lease, &versioned).await.0, 201);
     let (code, err) = api.post(MAPS, &versioned).await;
@@ -117,7 +119,7 @@ async fn what_is_gone_is_not_what_was_meant() {
 }
 
 #[tokio::test]
-async fn who_lets_an_object_go_is_told_what_became_of_it() {
+async fn removing_the_last_finalizer_returns_the_updated_object() {
     let api = TestApi::start().await;
     let one = format!("{MAPS}/a");
     api.create(MAPS, &json!({"metadata": {"name": "a", "finalizers": ["example.com/keep"]}})).await;
@@ -129,9 +131,9 @@ async fn who_lets_an_object_go_is_told_what_became_of_it() {
     api.stop().await;
 }
 
-/// Each key is there twice: in the object, and in what its writer owns.
+/// Each key is stored twice: in the data and in `managedFields`.
 #[tokio::test]
-async fn an_object_that_only_has_room_without_its_owners_is_stored_so() {
+async fn managed_fields_are_dropped_from_an_oversized_object() {
     let api = TestApi::start().await;
     let keys = (0..4500).map(|number| format!("{}{number}", "k".repeat(200)));
     let data: serde_json::Map<String, serde_json::Value> = keys.map(|key| (key, json!(""))).collect();
@@ -148,7 +150,7 @@ async fn an_object_that_only_has_room_without_its_owners_is_stored_so() {
 }
 
 #[tokio::test]
-async fn devices_of_others_are_for_namespaces_that_say_so() {
+async fn admin_access_needs_the_namespace_label() {
     let api = TestApi::start().await;
     let claims = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
     let request = json!({"name": "a", "exactly": {"deviceClassName": "gpu", "adminAccess": true}});
@@ -162,7 +164,7 @@ async fn devices_of_others_are_for_namespaces_that_say_so() {
     api.stop().await;
 }
 
-/// Readers of JSON stop at 127 levels, and a list has two more than its items.
+/// JSON parsers stop at 127 levels, and a list nests two deeper than its items.
 #[tokio::test]
 async fn nothing_is_stored_that_could_not_be_listed() {
     let api = TestApi::start().await;
@@ -177,7 +179,7 @@ async fn nothing_is_stored_that_could_not_be_listed() {
 }
 
 #[tokio::test]
-async fn of_many_who_patch_at_once_nobody_is_refused() {
+async fn concurrent_patches_all_succeed() {
     const MANY: usize = 80;
     let started = TestApi::start().await;
     let api = &started;
@@ -189,9 +191,9 @@ async fn of_many_who_patch_at_once_nobody_is_refused() {
     started.stop().await;
 }
 
-/// Scheduler, controllers and kubelet read whole lists with these types, and would stand still for one item.
+/// The scheduler, controllers and kubelet decode whole lists into these types, and one bad item would stop them.
 #[tokio::test]
-async fn nothing_is_stored_that_clients_with_types_cannot_read() {
+async fn nothing_is_stored_that_typed_clients_cannot_decode() {
     use k8s_openapi::api::core::v1::{Pod, Secret};
     let api = TestApi::start().await;
     let (pods, secrets) = ("/api/v1/namespaces/default/pods", "/api/v1/namespaces/default/secrets");
@@ -231,7 +233,7 @@ async fn nothing_is_stored_that_clients_with_types_cannot_read() {
 }
 
 #[tokio::test]
-async fn a_generated_name_that_is_taken_is_made_anew_some_times() {
+async fn a_taken_generated_name_is_retried_a_limited_number_of_times() {
     let (taken, wrong) = (Status::generate_name_conflict("", "pods", "a"), Status::bad_request("wrong"));
     for (err, refusals, expected) in [(&taken, 7, (true, 8)), (&taken, 8, (false, 8)), (&wrong, 1, (false, 1))] {
         let mut names = Vec::new();

@@ -1,4 +1,4 @@
-//! Making a new object.
+//! The `create` verb.
 
 use crate::codec::decode::Document;
 use crate::codec::{decode, respond};

@@ -1,4 +1,4 @@
-//! Deleting one object: at once, after a grace period, or when its finalizers are gone.
+//! The `delete` verb: immediate, after a grace period, or once the finalizers are gone.
 
 use crate::allocator::HeldAllocations;
 use crate::codec::{decode, respond};
@@ -22,13 +22,13 @@ use tricorn_registry::{Object, Step};
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
-/// A thousand years. With any number of seconds a deletion could be due at a time that nobody can read.
+/// A thousand years. A larger grace period could give a deletion timestamp that clients cannot parse.
 const MAX_GRACE_SECONDS: i64 = 1000 * 365 * 24 * 60 * 60;
 
 pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, handler: &ResourceHandler, bytes: &[u8]) -> HandlerResult {
     let options = decode::delete_options(context, bytes)?;
     let mut parameters = DeleteParameters::parse(&context.query, &options)?;
-    // Only here: the `resourceVersion` in the query of a collection is that of its list.
+    // Only for a single object. In a collection's query, `resourceVersion` belongs to the list.
     for (name, precondition) in [("uid", &mut parameters.uid), ("resourceVersion", &mut parameters.resource_version)] {
         *precondition = precondition.take().or_else(|| context.query.get(name).map(str::to_owned));
     }
@@ -47,12 +47,12 @@ pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, ha
         };
         return respond::status(context, StatusCode::OK, &Status::success(Some(details)));
     }
-    // Upstream would always say that there is more to come, but old clients know it of this one way to ask alone.
+    // Upstream returns 202 only for `orphanDependents=false`, for compatibility with old clients.
     let code = if !gone && parameters.cascades { StatusCode::ACCEPTED } else { StatusCode::OK };
     respond::object(context, handler, code, &object)
 }
 
-/// Deletes one object, or marks it for deletion; answers its last form.
+/// Deletes one object or marks it for deletion, and returns its last state.
 pub(crate) fn delete_object<'a>(
     pipeline: &'a WritePipeline,
     context: &'a RequestContext,
@@ -70,7 +70,7 @@ pub(crate) fn delete_object<'a>(
             pipeline.admission.validate(context, &mut request).await?;
             let step = match plan(handler, &handler.with_current_schema(old.value()), parameters) {
                 Step::Delete => pipeline.allocator.delete_step(target, &old).await?,
-                // There is no room to tell first, and there may be none for as long as such pods are there.
+                // A full store rejects the write that marks the pod, and may stay full for as long as such pods exist.
                 Step::Put(marked)
                     if is_pod(handler) && object_meta::is_removable(&marked) && pipeline.storage.registry.store().is_full() =>
                 {
@@ -83,7 +83,7 @@ pub(crate) fn delete_object<'a>(
         };
         let options = context.write_options(parameters.dry_run);
         let mut object = pipeline.storage.registry.update(&handler.stored, target.namespace, target.name, options, change).await?;
-        // Another may have come into its place. Who deleted it is told of what was there.
+        // An IPAddress may have been replaced instead of deleted. Respond with the one that the client deleted.
         if let Some(last) = last.lock().take().filter(|last| last.uid() != object.uid()) {
             object = last;
         }
@@ -97,7 +97,7 @@ pub(crate) fn delete_object<'a>(
     })
 }
 
-/// Takes away a pod that has been told to go at once, unless somebody holds it by now. Answers its last form.
+/// Removes a pod that was just marked with no grace period, unless a finalizer has been added since. Returns its last state.
 async fn remove_marked_pod(
     pipeline: &WritePipeline,
     context: &RequestContext,
@@ -113,7 +113,7 @@ async fn remove_marked_pod(
     match pipeline.storage.registry.update(&target.handler.stored, target.namespace, target.name, options, change).await {
         Ok(last) if last.uid() == uid => Ok(last),
         Err(err) if !err.is_not_found() => Err(err),
-        // Somebody else has taken it away.
+        // Another request has removed it.
         _ => Ok(marked),
     }
 }
@@ -125,7 +125,7 @@ fn check_preconditions(target: Target<'_>, old: &Object, parameters: &DeletePara
             let text = format!("Precondition failed: {what} in precondition: {wanted}, {what} in object meta: {actual}");
             return Err(Status::conflict(&handler.group, &handler.plural, target.name, text));
         }
-        // Upstream names the kind here, where other conflicts name the resource.
+        // Upstream names the kind here, although other conflicts name the resource.
         let text = format!(
             "the {what} in the precondition ({wanted}) does not match the {what} in record ({actual}). The object might have been {why}"
         );
@@ -139,7 +139,7 @@ fn check_preconditions(target: Target<'_>, old: &Object, parameters: &DeletePara
     }
 }
 
-/// What a deletion does to the object as it is.
+/// Decides what a deletion does to the current object.
 fn plan(handler: &ResourceHandler, old: &Value, parameters: &DeleteParameters) -> Step {
     let terminating = object_meta::is_terminating(old);
     let before = object_meta::finalizers(old);
@@ -157,7 +157,7 @@ fn plan(handler: &ResourceHandler, old: &Value, parameters: &DeleteParameters) -
         _ => {}
     }
     let Some(grace) = grace_seconds(handler, old, parameters) else { return Step::Keep };
-    // Who watches a pod is told first that it goes, and since when, however little time it has.
+    // A pod is always marked first, even without a grace period, so that watchers see its deletion timestamp.
     if grace == 0 && finalizers.is_empty() && (terminating || !is_pod(handler)) {
         return Step::Delete;
     }
@@ -179,7 +179,7 @@ fn plan(handler: &ResourceHandler, old: &Value, parameters: &DeleteParameters) -
     Step::Put(new)
 }
 
-/// A namespace or a definition whose objects are to go before it does. That takes the time it takes: there is no grace period.
+/// Marks a namespace or CRD whose contents must be deleted first. These have no grace period.
 fn mark_for_cleanup(old: &Value, finalizers: Vec<String>) -> Value {
     let mut new = old.clone();
     object_meta::set_finalizers(&mut new, finalizers);
@@ -187,7 +187,7 @@ fn mark_for_cleanup(old: &Value, finalizers: Vec<String>) -> Value {
     new
 }
 
-/// Writes that an object is being deleted, and when it is to be gone.
+/// Sets the deletion timestamp, and a namespace's phase.
 fn begin(new: &mut Value, until: Timestamp) {
     new["metadata"]["deletionTimestamp"] = until.rfc3339().into();
     if new["kind"] == "Namespace" && new["apiVersion"] == "v1" {
@@ -195,9 +195,9 @@ fn begin(new: &mut Value, until: Timestamp) {
     }
 }
 
-/// What is to become of dependents: what the client says, else what the object's finalizers say, else what the kind does.
+/// The propagation policy: the client's, or else what the finalizers imply, or else the kind's default.
 fn propagation(handler: &ResourceHandler, finalizers: &[String], parameters: &DeleteParameters) -> Option<Propagation> {
-    // The garbage collector does not look at events, and would never let one go.
+    // The garbage collector ignores events and would never remove their finalizer.
     if handler.stored_group().is_empty() && handler.plural == "events" {
         return None;
     }
@@ -205,12 +205,12 @@ fn propagation(handler: &ResourceHandler, finalizers: &[String], parameters: &De
     parameters.propagation.or_else(|| (!decided && orphans_by_default(handler)).then_some(Propagation::Orphan))
 }
 
-/// Kinds from before there was a garbage collector let go of what they own, unless told otherwise.
+/// For backward compatibility, these kinds orphan their dependents by default.
 fn orphans_by_default(handler: &ResourceHandler) -> bool {
     matches!((handler.group.as_str(), handler.plural.as_str()), ("", "replicationcontrollers") | ("batch", "jobs"))
 }
 
-/// Tells who deletes jobs without a word on their pods that these stay.
+/// Warns a client that deletes Jobs without a propagation policy that their pods remain.
 pub(super) fn warn_of_orphans(context: &RequestContext, handler: &ResourceHandler, parameters: &DeleteParameters) {
     if parameters.propagation.is_none() && handler.group == "batch" && orphans_by_default(handler) {
         context.warn(
@@ -232,7 +232,7 @@ fn is_definition(handler: &ResourceHandler) -> bool {
     handler.group == "apiextensions.k8s.io" && handler.plural == "customresourcedefinitions"
 }
 
-/// Gives the object its grace period.
+/// Sets the deletion timestamp and the grace period.
 fn mark(new: &mut Value, old: &Value, grace: i64) {
     // A shortened grace period counts from when the deletion began.
     let began = old["metadata"]["deletionTimestamp"].as_str().and_then(Timestamp::parse);
@@ -242,10 +242,10 @@ fn mark(new: &mut Value, old: &Value, grace: i64) {
     new["metadata"]["deletionGracePeriodSeconds"] = grace.into();
 }
 
-/// How long the object may stay. Only pods have time to say goodbye, and only those that run. `None`: as long as it has been given before; who has begun
-/// to go can only be hurried, and only by who says so.
+/// The grace period in seconds. Only scheduled pods that have not finished get one. `None` keeps the current one: a terminating object's
+/// period changes only if the client asks for a shorter one.
 fn grace_seconds(handler: &ResourceHandler, old: &Value, parameters: &DeleteParameters) -> Option<i64> {
-    // A negative period means as short as can be.
+    // As upstream, a negative period means one second.
     let positive = |seconds: i64| if seconds < 0 { 1 } else { seconds.min(MAX_GRACE_SECONDS) };
     let asked = parameters.grace_seconds.map(positive);
     if object_meta::is_terminating(old) {
@@ -260,7 +260,7 @@ fn grace_seconds(handler: &ResourceHandler, old: &Value, parameters: &DeletePara
     Some(asked.unwrap_or_else(|| positive(old["spec"]["terminationGracePeriodSeconds"].as_i64().unwrap_or(30))))
 }
 
-/// The finalizers after the client said what is to become of dependents.
+/// The finalizers after applying the propagation policy.
 fn finalizers(before: &[String], propagation: Option<Propagation>) -> Vec<String> {
     let Some(propagation) = propagation else { return before.to_vec() };
     let mut after: Vec<String> = before.iter().filter(|name| *name != ORPHAN && *name != FOREGROUND).cloned().collect();
@@ -279,7 +279,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn what_is_not_gone_at_once_is_accepted_from_those_who_ask_in_the_old_way() {
+    async fn only_orphan_dependents_false_gets_202() {
         let api = TestApi::start().await;
         let all = "/api/v1/namespaces/default/configmaps";
         for (name, finalizers, options, expected) in [
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_pod_that_goes_is_only_hurried_by_who_says_so() {
+    async fn a_grace_period_is_shortened_only_on_request() {
         let api = TestApi::start().await;
         api.create("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "default"}})).await;
         let (pods, one) = ("/api/v1/namespaces/default/pods", "/api/v1/namespaces/default/pods/a");
@@ -323,7 +323,7 @@ mod tests {
             let seconds = &pod["metadata"]["deletionGracePeriodSeconds"];
             assert_eq!((code, seconds, &pod["metadata"]["finalizers"]), (200, &json!(expected), &Value::Null), "{options}");
         }
-        // What has ended may still be cleaned up after.
+        // A finished pod keeps its grace period, for the kubelet's cleanup.
         api.patch(&format!("{one}/status"), &json!({"status": {"phase": "Succeeded"}})).await;
         assert_eq!(api.delete(one).await.0, 200);
         assert_eq!(api.get(one, "").await.0, 200);
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn pods_that_have_no_grace_leave_a_full_store() {
+    async fn pods_without_a_grace_period_can_be_deleted_from_a_full_store() {
         let api = TestApi::start().await;
         api.create("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "default"}})).await;
         let pods = "/api/v1/namespaces/default/pods";
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn what_does_not_meet_the_preconditions_stays() {
+    async fn failed_preconditions_prevent_the_deletion() {
         let api = TestApi::start().await;
         let all = "/api/v1/namespaces/default/configmaps";
         let made = api.create(all, &json!({"metadata": {"name": "a"}})).await;

@@ -1,4 +1,4 @@
-//! Deleting all objects that a selector selects.
+//! The `deletecollection` verb.
 
 use super::delete::{delete_object, warn_of_orphans};
 use crate::codec::{decode, respond};
@@ -38,7 +38,7 @@ pub(crate) async fn serve(
         Paged::Expired { message, .. } => return Err(Status::expired(message)),
     };
     let (parameters, first_error) = (&parameters, &OnceLock::new());
-    // After a refusal none is begun. Those under way come to their end: some take several writes.
+    // After an error, start no new deletions but finish the running ones, some of which take several writes.
     let wanted = listing.objects.clone().into_iter().take_while(|_| first_error.get().is_none());
     let delete = |object: Arc<Object>| async move {
         let target = Target { handler, subresource: "", namespace: object.namespace(), name: object.name() };
@@ -60,7 +60,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[tokio::test]
-    async fn pages_take_what_was_there_when_the_first_was_deleted() {
+    async fn paginated_deletion_uses_the_first_pages_snapshot() {
         let (api, maps) = (TestApi::start().await, "/api/v1/namespaces/default/configmaps");
         let names =
             |list: &Value| list["items"].as_array().unwrap().iter().filter_map(|one| one["metadata"]["name"].as_str()).collect::<String>();

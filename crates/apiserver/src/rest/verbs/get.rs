@@ -1,4 +1,4 @@
-//! Reading one object.
+//! The `get` verb.
 
 use crate::codec::respond;
 use crate::context::RequestContext;

@@ -1,4 +1,4 @@
-//! Reading many objects.
+//! The `list` verb.
 
 use crate::codec::respond;
 use crate::context::RequestContext;
@@ -45,9 +45,9 @@ mod tests {
         json!({"metadata": {"name": name}})
     }
 
-    /// A server that has just been started has seen nothing of what others have told.
+    /// The second server's cache starts after the revisions that the client has.
     #[tokio::test(flavor = "multi_thread")]
-    async fn who_comes_from_another_server_goes_on_where_they_were() {
+    async fn continue_tokens_and_watches_resume_on_another_server() {
         let api = TestApi::start().await;
         api.create(MAPS, &map("a")).await;
         api.create(MAPS, &map("b")).await;

@@ -1,4 +1,4 @@
-//! Changing parts of an object: JSON patch, merge patch, strategic merge patch, apply.
+//! The `patch` verb: JSON patch, merge patch, strategic merge patch and server-side apply.
 
 use crate::codec::decode::Document;
 use crate::codec::{decode, respond};
@@ -25,7 +25,7 @@ const STRATEGIC_PATCH: &str = "application/strategic-merge-patch+json";
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
 const APPLY_CBOR_PATCH: &str = "application/apply-patch+cbor";
 
-/// A patch of any sort.
+/// A parsed patch.
 pub(crate) enum Patch {
     Json(Value),
     Merge(Value),
@@ -34,7 +34,7 @@ pub(crate) enum Patch {
 }
 
 impl Patch {
-    /// Reads a body, and what there is to complain of its fields; only built-in kinds know how lists merge strategically.
+    /// Parses a body, and returns the patch with its field errors. Only built-in kinds support strategic merge.
     pub(crate) fn parse(
         context: &RequestContext,
         handler: &ResourceHandler,
@@ -57,7 +57,7 @@ impl Patch {
         let Document { value, duplicates } = document.map_err(unreadable)?;
         context.with_audit(|record| record.set_request_body(&value));
         let mut patch = variant(value);
-        // Upstream merges it without types, and `2.0` will do for an integer then.
+        // Upstream merges without types, so `2.0` is accepted as an integer.
         if let Self::Strategic(value) = &mut patch {
             tricorn_schema::normalize_custom(value);
         }
@@ -76,7 +76,7 @@ impl Patch {
         Ok((patch, field_errors))
     }
 
-    /// Refuses what this sort of patch cannot be asked for.
+    /// Rejects options and content that this type of patch does not allow.
     fn check(&self, context: &RequestContext, parameters: &WriteParameters) -> Result<(), Status> {
         let invalid = |error| Err(Status::invalid("meta.k8s.io", "PatchOptions", "", vec![error]));
         match self {
@@ -97,8 +97,8 @@ impl Patch {
         }
     }
 
-    /// The refusal of a patch that makes something unreadable of `before`, with what is of the wrong type in it. A strategic one is shown as it was
-    /// read, others as what they make.
+    /// The error for a patch whose result cannot be decoded. As upstream, it quotes a strategic patch itself, and the patched object for
+    /// the other types.
     pub(crate) fn refused(&self, node: Node<'_>, mut before: Value, wrong: Option<Mismatch>, mut why: String) -> Status {
         let served_form = match self {
             Self::Strategic(patch) => {
@@ -113,20 +113,20 @@ impl Patch {
         Status::invalid("", "", "", vec![FieldError::invalid(&FieldPath::new("patch"), served_form, why)])
     }
 
-    /// Changes an object of the type `node`. An apply is more than a change of the object.
+    /// Applies the patch to an object with the schema `node`. Server-side apply also needs field ownership and is not handled here.
     pub(crate) fn change(&self, node: Node<'_>, value: &mut Value) -> Result<(), Status> {
         match self {
-            // What Go makes of no operations, and of no changes.
+            // Go serializes an empty patch as null.
             Self::Json(Value::Null) | Self::Strategic(Value::Null) => Ok(()),
             Self::Json(patch) => json_patch(value, patch),
             Self::Merge(patch) => merge_patch(value, patch),
             Self::Strategic(patch) => strategic_merge(node, value, patch),
-            Self::Apply(_) => Err(Status::internal("an apply is no patch of the stored object alone")),
+            Self::Apply(_) => Err(Status::internal("an apply patch cannot be applied without field ownership")),
         }
     }
 }
 
-/// The complaints of what the steps of a JSON patch have and no step knows.
+/// Field errors for unknown keys in the operations of a JSON patch.
 fn unknown_operation_fields(steps: &Value) -> impl Iterator<Item = String> {
     const KNOWN: [&str; 4] = ["op", "path", "from", "value"];
     steps.as_array().into_iter().flatten().enumerate().flat_map(|(number, step)| {
@@ -176,7 +176,7 @@ async fn serve_apply(
     if sent != handler.gvk() {
         return Err(Status::bad_request(format!("invalid object type: {sent}")));
     }
-    // Nothing is pruned: a configuration with fields that the kind does not have cannot be applied.
+    // Nothing is pruned: unknown fields make an apply fail.
     complete_from_url(target, &mut applied)?;
     let applied = &applied;
     let make = |old: &Object| {
@@ -184,8 +184,8 @@ async fn serve_apply(
         let new = pipeline.applied(target, Some(&served_form), applied, parameters)?;
         Ok(Some(handler.to_storage_version(new)))
     };
-    let write = Write { owners: ManagedFields::Recorded, ..Write::new(context, target, parameters) };
-    // Two attempts: between "not there" and the creation somebody else may create.
+    let write = Write { managed_fields: ManagedFields::Recorded, ..Write::new(context, target, parameters) };
+    // Two attempts, since another client may create the object between the 404 and our create.
     for _ in 0..2 {
         match pipeline.update_object(write, make).await {
             Err(err) if err.is_not_found() && target.subresource.is_empty() => {}
@@ -200,7 +200,7 @@ async fn serve_apply(
                 format_args!("uid mismatch: the provided object specified uid {uid}, and no existing object was found"),
             ));
         }
-        // What is there has a name. What is to be made has none but the one that it says.
+        // An update can take the name from the URL, but a create needs it in the object.
         named.clone()?;
         pipeline.authorization.authorize_create(context)?;
         let value = handler.to_storage_version(pipeline.applied(target, None, applied, parameters)?);
@@ -213,6 +213,6 @@ async fn serve_apply(
         &handler.group,
         &handler.plural,
         target.name,
-        "the object is created and deleted by others at the same time; please try again",
+        "the object is being created and deleted concurrently; please try again",
     ))
 }

@@ -1,4 +1,4 @@
-//! Replacing an object, or its status.
+//! The `update` verb, for an object or a subresource such as its status.
 
 use crate::codec::decode::Document;
 use crate::codec::{decode, respond};
@@ -29,16 +29,16 @@ pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, ha
         Err(err) if err == Status::not_found(&handler.stored.group, &handler.stored.plural, target.name) => {
             let uid = object_meta::text(&value, "uid");
             if !uid.is_empty() {
-                // What is gone is not what was meant, either.
+                // A missing object fails the UID precondition too.
                 return Err(precondition_failed(target, "UID", uid, ""));
             }
-            // A few kinds may be put where nothing is yet.
+            // A few resources allow create on update.
             if !handler.allows_create_on_update() || !target.subresource.is_empty() {
                 return Err(err);
             }
             pipeline.authorization.authorize_create(context)?;
             match pipeline.create_object(write, object_meta::unversioned(value.clone())).await {
-                // Somebody else has put it there meanwhile.
+                // Another request created it meanwhile.
                 Err(err) if err.is_already_exists() => {
                     respond::object(context, handler, StatusCode::OK, &*pipeline.update_object(write, make).await?)
                 }
@@ -55,7 +55,7 @@ mod tests {
     use serde_json::json;
 
     #[tokio::test]
-    async fn of_those_who_put_what_is_not_there_one_makes_it_and_the_others_change_it() {
+    async fn of_concurrent_puts_one_creates_and_the_others_update() {
         let api = TestApi::start().await;
         let object = json!({"metadata": {"name": "a"}});
         let puts = (0..4).map(|_| api.put("/api/v1/namespaces/default/endpoints/a", &object));

@@ -1,4 +1,4 @@
-//! Watching: a stream of events.
+//! The `watch` verb.
 
 mod events;
 
@@ -29,13 +29,13 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tricorn_meta::Status;
 use tricorn_registry::{Batch, Object, Registry, Watch, WatchEvent};
 
-/// A watch without a timeout of its own ends after this long, or up to twice as long: so that watches do not all end at once.
+/// A watch without `timeoutSeconds` ends at a random time between this and twice this, so that watches do not all end at once.
 const MIN_WATCH_TIMEOUT: Duration = Duration::from_mins(30);
-/// An idle watch is told this often how far the store has come.
+/// How often an idle watch gets a bookmark.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(30);
-/// This many objects of an initial list are written at once.
+/// How many initial events are encoded into one chunk.
 const INITIAL_EVENTS_PER_CHUNK: usize = 128;
-/// Watches outlast so long a time without a leader: longer than any election.
+/// Watches survive this long without a leader, which is longer than any election.
 const NO_LEADER_GRACE: Duration = Duration::from_secs(3);
 
 /// The source of all watches, and the means to end them.
@@ -74,41 +74,41 @@ pub(crate) async fn serve(
     request: Request<Body>,
 ) -> HandlerResult {
     let parameters = ListParameters::parse(&context.query, true)?;
-    let form = respond::watch_form(context, handler)?;
-    let body = body(watches, context, handler, &parameters, form).await?;
+    let format = respond::watch_format(context, handler)?;
+    let body = body(watches, context, handler, &parameters, format).await?;
     if !websocket::is_requested(&context.headers) {
-        return Ok(streamed(form.encoding.stream_media().unwrap_or_default(), body));
+        return Ok(streamed(format.encoding.stream_media().unwrap_or_default(), body));
     }
-    // A protocol means nothing here, but who has named one wants to hear it again.
+    // The subprotocol has no meaning here, but a client that offers one expects it echoed.
     let protocol = websocket::offered(&context.headers).next();
-    let message: fn(Bytes) -> Message = match form.encoding {
+    let message: fn(Bytes) -> Message = match format.encoding {
         Encoding::Json | Encoding::Yaml => |event| Message::text(&*String::from_utf8_lossy(&event)),
-        // Without its length: a message has its own.
+        // Strip the length prefix, since a message has its own.
         Encoding::Protobuf => |event| Message::Binary(event.slice(size_of::<u32>().min(event.len())..)),
         Encoding::Cbor => Message::Binary,
     };
     websocket::respond(&watches.stop, request, protocol, body, message).await
 }
 
-/// Begins the watch. For a WebSocket, each piece of the body is one event.
+/// Starts the watch. For a WebSocket, each chunk of the body is one event.
 async fn body(
     watches: &Watches,
     context: &RequestContext,
     handler: &Arc<ResourceHandler>,
     parameters: &ListParameters,
-    form: Format,
+    format: Format,
 ) -> Result<Body, Status> {
-    let events = EventEncoder::new(handler.clone(), form);
+    let events = EventEncoder::new(handler.clone(), format);
     let predicate = selectors::predicate(context, handler)?;
     let stop = watches.watching.load().child_token();
     if stop.is_cancelled() {
         return Err(Status::service_unavailable(
-            "this server has no leader, is stalled or is shutting down, and hears of no change: watch at another",
+            "cannot watch: this server has no leader, is stalled or is shutting down; watch at another server",
         ));
     }
     let info = &context.info;
     let namespace = Some(info.namespace.as_str()).filter(|namespace| handler.namespaced && !namespace.is_empty());
-    // Without a revision, or from revision 0, a watch begins with what is there.
+    // Without a revision, or with revision 0, a watch starts with the existing objects.
     let listed = parameters.initial_events.unwrap_or(parameters.version.revision().is_none());
     let ends = listed && parameters.bookmarks;
     let started = if listed {
@@ -118,7 +118,7 @@ async fn body(
         watch.map(|watch| (Vec::new(), parameters.version.revision().unwrap_or(0), watch))
     };
     let (initial, revision, watch) = match started {
-        // Upstream tells in the stream that a revision is too old or too new: some clients begin anew only when they see it there.
+        // Upstream reports a revision that is too old or too new as an event, and some clients relist only when they see it there.
         Err(err) if err.code() == 410 || (err.code() == 504 && parameters.initial_events == Some(true)) => {
             let mut out = Vec::new();
             events.error(&err, &mut out);
@@ -145,7 +145,7 @@ async fn body(
         retirement: handler.custom_kind().map(|kind| kind.retirement.subscribe()),
         ended: false,
     };
-    // Boxed, since it is moved into the future of each answer and out again.
+    // Boxed, because the state is moved into and out of the future for each chunk.
     let parts = stream::unfold(Box::new(watch_stream), |mut watch_stream| async move {
         let bytes = watch_stream.next().await?;
         Some((Ok::<Bytes, Infallible>(bytes), watch_stream))
@@ -160,42 +160,43 @@ fn streamed(media: &'static str, events: Body) -> Response<Body> {
     response
 }
 
-/// What a client is told next.
+/// The next thing to send to a watcher.
 enum WatchUpdate {
-    /// Objects that were there when the watch began.
+    /// Objects that existed when the watch started.
     Initial(Vec<Arc<Object>>),
-    /// What has happened since.
+    /// A batch of changes.
     Batch(Arc<Batch>),
-    /// One of those.
+    /// A single change, for WebSockets.
     Event(WatchEvent),
-    /// How far the store has come.
+    /// The revision that the watch has reached.
     Bookmark { revision: i64, initial_end: bool },
-    /// Why nothing follows.
+    /// The error that ends the watch.
     Error(Status),
 }
 
-/// One watch under way.
+/// The state of an open watch.
 struct WatchStream {
     watch: Watch,
     events: EventEncoder,
     initial: VecDeque<Arc<Object>>,
-    /// Where events are told one at a time: what is left of the last batch.
+    /// For WebSockets, which get one event at a time: the rest of the last batch.
     one_by_one: Option<VecDeque<WatchEvent>>,
     end_of_initial: Option<i64>,
     bookmarks: bool,
-    /// The revision that the client was told last.
+    /// The revision of the last event or bookmark.
     last_sent_revision: i64,
-    // Both are waited for as long as the watch lasts, not begun anew with every event.
+    // Both futures live as long as the watch, instead of being recreated for each event.
     deadline: Pin<Box<Sleep>>,
     stop: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// Of a custom kind. By its old schema a newer object would lose fields, and so would the store when the client writes it back.
+    /// Ends the watch of a custom resource when its CRD changes. The old schema would prune fields from newer objects, and a client that
+    /// wrote one back would lose them.
     retirement: Option<tokio::sync::watch::Receiver<i64>>,
     ticks: Interval,
     ended: bool,
 }
 
 impl WatchStream {
-    /// The next events as they go over the wire; `None`: the watch is over.
+    /// The next encoded events, or `None` when the watch has ended.
     async fn next(&mut self) -> Option<Bytes> {
         if self.ended {
             return None;
@@ -215,14 +216,14 @@ impl WatchStream {
             WatchUpdate::Error(err) => Err(err),
         };
         if let Err(err) = written {
-            // What went before is still true, and the client is told why nothing follows.
+            // The events encoded so far are still valid. The error follows them.
             self.ended = true;
             self.events.error(&err, &mut out);
         }
         Some(out.into())
     }
 
-    /// Waits for something to tell; `None`: there is no more.
+    /// Waits for the next update. Returns `None` when the watch has ended.
     async fn next_update(&mut self) -> Option<WatchUpdate> {
         if !self.initial.is_empty() {
             let take = if self.one_by_one.is_some() { 1 } else { self.initial.len().min(INITIAL_EVENTS_PER_CHUNK) };
@@ -249,7 +250,7 @@ impl WatchStream {
                             batch = Arc::new(Batch::new(before.cloned().collect(), last));
                         }
                         if let Some(last) = batch.events.last() {
-                            // The store may have come further than the event says.
+                            // The watch may be past this revision, which the next bookmark reports.
                             self.last_sent_revision = last.object.revision();
                             let Some(left) = &mut self.one_by_one else { return Some(WatchUpdate::Batch(batch)) };
                             left.extend(batch.events.iter().cloned());
@@ -258,7 +259,7 @@ impl WatchStream {
                     Err(err) => return Some(WatchUpdate::Error(err)),
                 },
                 _ = self.ticks.tick() => {
-                    // The answer is for the next time; what is known now is told now.
+                    // The progress notification serves the next tick. This one reports the revision known so far.
                     self.watch.want_progress();
                     if let Some(bookmark) = self.bookmark() {
                         return Some(bookmark);
@@ -273,12 +274,12 @@ impl WatchStream {
         }
     }
 
-    /// The last revision that may be told of, once there is one.
+    /// The last revision that this watch may send, once its CRD has changed.
     fn last_revision(&self) -> Option<i64> {
         self.retirement.as_ref().map(|retirement| *retirement.borrow()).filter(|last| *last > 0)
     }
 
-    /// How far the store has come, for a client that wants to know and does not yet.
+    /// A bookmark, if the client accepts them and the revision has advanced.
     fn bookmark(&mut self) -> Option<WatchUpdate> {
         let revision = self.watch.seen();
         let has_advanced = self.bookmarks && revision > self.last_sent_revision;

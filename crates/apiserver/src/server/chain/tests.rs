@@ -4,9 +4,9 @@ use crate::testing::{TestApi, within};
 use http::Method;
 use serde_json::json;
 
-/// A long answer would keep one of the places for requests, or its room, for as long as it is not read.
+/// A large response holds a permit and memory until it is read.
 #[tokio::test]
-async fn strangers_get_short_answers_to_long_requests() {
+async fn anonymous_clients_get_short_responses_to_long_requests() {
     let (api, long) = (TestApi::start().await, "%5C".repeat(20_000));
     for (request, code) in [
         (Request::get(format!("/livez?verbose&exclude={long}")), 200),
@@ -22,9 +22,9 @@ async fn strangers_get_short_answers_to_long_requests() {
     api.stop().await;
 }
 
-/// A deletion of many is never about one, as upstream has it.
+/// As upstream, a collection deletion is never authorized by name.
 #[tokio::test]
-async fn who_may_read_one_object_may_list_and_watch_it_by_its_name() {
+async fn resource_names_authorize_lists_and_watches_that_select_that_name() {
     let api = TestApi::start().await;
     api.allow_eve(&json!([{"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["a"], "verbs": ["*"]}]));
     for (method, query, code) in [
@@ -42,7 +42,7 @@ async fn who_may_read_one_object_may_list_and_watch_it_by_its_name() {
 }
 
 #[tokio::test]
-async fn who_may_change_what_is_there_may_not_make_it() {
+async fn create_on_update_needs_the_create_verb() {
     let api = TestApi::start().await;
     let applied = r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}}"#;
     let put = r#"{"metadata": {"name": "a"}}"#;
@@ -54,14 +54,14 @@ async fn who_may_change_what_is_there_may_not_make_it() {
         ] {
             let request = Request::builder().method(&method).uri(path).header(http::header::CONTENT_TYPE, media);
             let response = api.as_eve(request, body).await;
-            assert_eq!(response.status().as_u16(), code, "{method} {path} by who may {verbs:?}");
+            assert_eq!(response.status().as_u16(), code, "{method} {path} with the verbs {verbs:?}");
         }
     }
     api.stop().await;
 }
 
 #[tokio::test]
-async fn no_answer_is_kept_by_others_unless_it_says_so() {
+async fn responses_are_not_cacheable_by_default() {
     let api = TestApi::start().await;
     for (path, accept, expected) in [
         ("/livez", "", "no-cache, private"),
@@ -76,7 +76,7 @@ async fn no_answer_is_kept_by_others_unless_it_says_so() {
 }
 
 #[tokio::test]
-async fn a_request_ends_when_its_client_no_longer_waits() {
+async fn a_request_ends_at_its_timeout() {
     let api = TestApi::start().await;
     for (timeout, expected) in [("20ms", 504), ("soon", 400)] {
         let endless = Body::from_stream(futures::stream::pending::<Result<&'static str, std::io::Error>>());
@@ -86,9 +86,9 @@ async fn a_request_ends_when_its_client_no_longer_waits() {
     api.stop().await;
 }
 
-/// Anybody may send one there: its routes know only later who may.
+/// Extra routes authorize only after reading the body, so any client can send one.
 #[tokio::test]
-async fn a_body_that_does_not_end_keeps_no_place_on_other_routes_either() {
+async fn extra_routes_time_out_too() {
     let api = TestApi::start().await;
     let mut other = api.another_server();
     Arc::get_mut(&mut other.server).unwrap().config.extra_routes = axum::Router::new().fallback(|_: bytes::Bytes| async {});
@@ -99,11 +99,11 @@ async fn a_body_that_does_not_end_keeps_no_place_on_other_routes_either() {
     api.stop().await;
 }
 
-/// Who asked for ever new names left the server less memory with each.
+/// Each new label value would take memory forever.
 #[tokio::test]
-async fn what_is_not_served_is_counted_without_its_name() {
+async fn unknown_resources_do_not_become_metric_labels() {
     let api = TestApi::start().await;
-    let nobody = Arc::new(UserInfo::anonymous());
+    let anonymous = Arc::new(UserInfo::anonymous());
     for (method, path) in [
         ("GET", "/apis/strange.example.org/v1/pods"),
         ("GET", "/api/strange/pods"),
@@ -113,7 +113,7 @@ async fn what_is_not_served_is_counted_without_its_name() {
         ("DELETE", "/api/v1/namespaces/default/pods/a"),
     ] {
         let request = Request::builder().method(method).uri(path).body(Body::empty()).unwrap();
-        let response = within(handle(api.server.clone(), request, Caller::Local { user: nobody.clone(), fence: None })).await;
+        let response = within(handle(api.server.clone(), request, Caller::Local { user: anonymous.clone(), fence: None })).await;
         assert_eq!(response.status().as_u16(), 403, "{method} {path}");
     }
     let text = api.server.render_metrics().unwrap();
@@ -134,7 +134,7 @@ async fn a_request_that_is_dropped_is_no_longer_counted() {
 }
 
 #[tokio::test]
-async fn pages_of_allowed_origins_alone_see_answers() {
+async fn only_allowed_origins_get_cors_headers() {
     let api = TestApi::with(|config| config.cors_allowed_origins = vec![r"//shop\.example(:|$)".parse().unwrap()]).await;
     for (origin, is_allowed) in [("https://shop.example:8443", true), ("https://shop.example.evil", false)] {
         for (method, code) in [(Method::OPTIONS, if is_allowed { 204 } else { 403 }), (Method::GET, 403)] {
@@ -147,7 +147,7 @@ async fn pages_of_allowed_origins_alone_see_answers() {
 }
 
 #[tokio::test]
-async fn a_panic_costs_one_answer() {
+async fn a_panic_fails_only_its_own_request() {
     let api = TestApi::start().await;
     let fatal = futures::stream::poll_fn(|_| -> std::task::Poll<Option<std::io::Result<&'static str>>> { panic!("on purpose") });
     let response = api.request(Request::post("/api/v1/namespaces").header(AUDIT_ID, "mine"), Body::from_stream(fatal)).await;
@@ -158,19 +158,19 @@ async fn a_panic_costs_one_answer() {
 }
 
 #[tokio::test]
-async fn a_long_refusal_keeps_its_place_until_it_is_taken() {
+async fn a_large_error_response_holds_its_permit_until_it_is_read() {
     let api = TestApi::with(|config| (config.priority_and_fairness, config.max_mutating_requests) = (false, 1)).await;
     api.allow_eve(&json!([{"apiGroups": [""], "resources": ["namespaces"], "verbs": ["*"]}]));
     let ask = || api.as_eve(Request::post("/api/v1/namespaces"), json!({"kind": "x".repeat(200_000)}).to_string());
-    let untaken = ask().await;
-    assert_eq!((untaken.status().as_u16(), ask().await.status().as_u16()), (400, 429));
-    drop(untaken);
+    let unread = ask().await;
+    assert_eq!((unread.status().as_u16(), ask().await.status().as_u16()), (400, 429));
+    drop(unread);
     assert_eq!(ask().await.status(), 400);
     api.stop().await;
 }
 
 #[tokio::test]
-async fn without_priority_and_fairness_who_finds_all_places_taken_is_told_when_to_come_back() {
+async fn max_in_flight_limits_return_429_with_retry_after() {
     let api = TestApi::with(|config| config.priority_and_fairness = false).await;
     api.allow_eve(&json!([{"apiGroups": [""], "resources": ["namespaces"], "verbs": ["*"]}]));
     let post = || Request::post("/api/v1/namespaces?dryRun=All");
@@ -180,15 +180,15 @@ async fn without_priority_and_fairness_who_finds_all_places_taken_is_told_when_t
     let object = r#"{"metadata": {"name": "a"}}"#;
     let refused = api.as_eve(post(), object).await;
     assert_eq!((refused.status().as_u16(), refused.headers()["retry-after"].as_bytes()), (429, &b"1"[..]));
-    assert_eq!(api.as_eve(Request::get("/api/v1/namespaces"), "").await.status(), 200, "readers have places of their own");
-    assert_eq!(api.request(post(), object).await.status(), 201, "superusers need none");
+    assert_eq!(api.as_eve(Request::get("/api/v1/namespaces"), "").await.status(), 200, "reads have their own limit");
+    assert_eq!(api.request(post(), object).await.status(), 201, "superusers are exempt");
     drop(slow);
     assert_eq!(api.as_eve(post(), object).await.status(), 201);
     api.stop().await;
 }
 
 #[tokio::test]
-async fn paths_options_and_wishes_by_chance_are_no_error_of_the_servers() {
+async fn random_paths_options_and_accept_headers_cause_no_server_error() {
     use rand::seq::IteratorRandom;
     use rand::{RngExt, SeedableRng};
     let api = TestApi::start().await;

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 const LONG: Duration = Duration::from_hours(1);
 
-/// One word, for which whoever asks for `/late` waits long.
+/// Responds with one word, after a long delay for `/late`.
 async fn word(request: Request<Body>) -> Response<Body> {
     let is_late = request.uri().path() == "/late";
     let word = async move {
@@ -32,13 +32,13 @@ fn admin(until: SystemTime) -> ClientCertificate {
     ClientCertificate { user: Arc::new(tricorn_meta::UserInfo::new("admin", ["system:masters"])), until }
 }
 
-/// Whether a connection that began then ended when it had been idle for long enough, after so much work.
+/// Whether the time since `began`, less `worked`, is an idle timeout.
 fn was_idle(began: Instant, worked: Duration) -> bool {
     (IDLE_TIMEOUT..=IDLE_TIMEOUT * 2 + Duration::from_secs(1)).contains(&(began.elapsed() - worked))
 }
 
 #[tokio::test(start_paused = true)]
-async fn connections_end_when_nothing_is_asked_on_them() {
+async fn idle_connections_are_closed() {
     for (asked, responds, worked) in [
         ("", false, Duration::ZERO),
         ("GET / HTTP/1.1\r\nhost: a\r\n\r\n", true, Duration::ZERO),
@@ -54,7 +54,7 @@ async fn connections_end_when_nothing_is_asked_on_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_drains_finishes_its_answers_and_then_closes() {
+async fn a_draining_server_finishes_its_responses_and_then_closes() {
     let ((mut client, server), stop) = (duplex(4096), CancellationToken::new());
     tokio::spawn(serve_http(server, stop.clone(), word));
     let (began, mut output) = (Instant::now(), String::new());
@@ -66,7 +66,7 @@ async fn a_server_that_drains_finishes_its_answers_and_then_closes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_body_that_nobody_reads_can_be_sent_to_its_end_if_any_may_be_so_large() {
+async fn an_unread_body_is_drained_up_to_the_size_limit() {
     for (bytes, is_taken) in [(MAX_BODY_BYTES, true), (2 * MAX_BODY_BYTES, false)] {
         let (mut client, server) = duplex(4096);
         tokio::spawn(serve_http(server, CancellationToken::new(), word));
@@ -80,7 +80,7 @@ async fn endless(_: Request<Body>) -> Response<Body> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_of_http1_may_read_slowly_and_is_let_go_when_it_reads_nothing() {
+async fn an_http1_client_may_read_slowly_but_not_stall() {
     let (mut client, server) = duplex(4096);
     let ended = tokio::spawn(serve_http(server, CancellationToken::new(), endless));
     client.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
@@ -94,7 +94,7 @@ async fn a_client_of_http1_may_read_slowly_and_is_let_go_when_it_reads_nothing()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_of_http2_may_leave_an_answer_unread() {
+async fn an_http2_client_may_leave_a_response_unread() {
     let (client, server) = duplex(1 << 16);
     let ended = tokio::spawn(serve_http(server, CancellationToken::new(), endless));
     let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client)).await.unwrap();
@@ -103,9 +103,9 @@ async fn a_client_of_http2_may_leave_an_answer_unread() {
     assert!(tokio::time::timeout(LONG, ended).await.is_err());
 }
 
-/// Its client answers pings for as long as it lives.
+/// The client keeps answering pings.
 #[tokio::test(start_paused = true)]
-async fn an_idle_http2_connection_ends_though_its_client_is_there() {
+async fn an_idle_http2_connection_is_closed_although_its_client_is_alive() {
     let (client, server) = duplex(1 << 16);
     tokio::spawn(serve_http(server, CancellationToken::new(), word));
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client));
@@ -118,27 +118,27 @@ async fn an_idle_http2_connection_ends_though_its_client_is_there() {
         assert!(!ended.is_finished() && began.elapsed() >= worked, "{url}");
     }
     let began = Instant::now();
-    let _how = ended.await.unwrap();
+    let _result = ended.await.unwrap();
     assert!(was_idle(began, Duration::ZERO), "after {:?}", began.elapsed());
     drop(sender);
 }
 
 #[tokio::test]
-async fn who_finds_no_place_waits_for_one() {
+async fn connections_beyond_the_limit_wait() {
     const PERMITS: usize = 2;
     static OPEN: AtomicUsize = AtomicUsize::new(0);
-    static MOST: AtomicUsize = AtomicUsize::new(0);
+    static MAX: AtomicUsize = AtomicUsize::new(0);
     async fn greet(mut stream: TcpStream, _: SocketAddr, _permit: OwnedSemaphorePermit) {
-        MOST.fetch_max(OPEN.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
+        MAX.fetch_max(OPEN.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
         stream.write_all(b"x").await.unwrap();
-        // Until the client has gone.
+        // Wait for the client to disconnect.
         let _end = stream.read_u8().await;
         OPEN.fetch_sub(1, Ordering::Relaxed);
     }
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
     let permits = Arc::new(Semaphore::new(PERMITS));
-    let come_and_go = async {
+    let run_clients = async {
         let mut clients = Vec::new();
         for _ in 0..PERMITS * 5 {
             clients.push(TcpStream::connect(address).await.unwrap());
@@ -148,12 +148,12 @@ async fn who_finds_no_place_waits_for_one() {
         }
         stop.cancel();
     };
-    within(join(accept(listener, &permits, &stop, greet), come_and_go)).await;
-    assert!((1..=PERMITS).contains(&MOST.load(Ordering::Relaxed)), "{MOST:?} were served at once");
+    within(join(accept(listener, &permits, &stop, greet), run_clients)).await;
+    assert!((1..=PERMITS).contains(&MAX.load(Ordering::Relaxed)), "{MAX:?} were served at once");
 }
 
 #[tokio::test]
-async fn an_upgraded_connection_keeps_its_place() {
+async fn an_upgraded_connection_keeps_its_permit() {
     let permits = Arc::new(Semaphore::new(1));
     let (mut client, server) = duplex(4096);
     let server = PermitStream::new(server, permits.clone().try_acquire_owned().unwrap());
@@ -172,7 +172,7 @@ async fn an_upgraded_connection_keeps_its_place() {
 }
 
 #[tokio::test]
-async fn a_client_that_is_told_to_go_away_gets_its_answer_first() {
+async fn a_request_that_triggers_goaway_still_gets_its_response() {
     for chance in [0.0, 1.0] {
         let api = TestApi::with(|config| config.goaway_chance = chance).await;
         let ((client, server), stop) = (duplex(1 << 16), CancellationToken::new());
@@ -183,13 +183,13 @@ async fn a_client_that_is_told_to_go_away_gets_its_answer_first() {
         while responses < 20 && sender.send_request(Request::get("http://a/livez").body(Body::empty()).unwrap()).await.is_ok() {
             responses += 1;
         }
-        assert!(responses > 0 && (responses == 20) == (chance == 0.0) && !stop.is_cancelled(), "{responses} answers at {chance}");
+        assert!(responses > 0 && (responses == 20) == (chance == 0.0) && !stop.is_cancelled(), "{responses} responses at {chance}");
         api.stop().await;
     }
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_when_its_client_is_told_to_go_away() {
+async fn a_watch_survives_goaway() {
     let api = TestApi::with(|config| config.goaway_chance = 1.0).await;
     let ((client, server), admin) = (duplex(1 << 16), admin(SystemTime::now() + LONG));
     tokio::spawn(serve_api(api.server.clone(), server, SocketAddr::from(([127, 0, 0, 1], 1)), Some(admin), CancellationToken::new()));
@@ -205,7 +205,7 @@ async fn a_watch_goes_on_when_its_client_is_told_to_go_away() {
 }
 
 #[tokio::test]
-async fn a_connection_is_of_no_use_beyond_its_certificate() {
+async fn an_expired_certificate_ends_its_connection() {
     let api = TestApi::start().await;
     let ((mut client, server), expired) = (duplex(1 << 16), admin(SystemTime::now() - LONG));
     tokio::spawn(serve_api(api.server.clone(), server, SocketAddr::from(([127, 0, 0, 1], 1)), Some(expired), CancellationToken::new()));
@@ -217,13 +217,13 @@ async fn a_connection_is_of_no_use_beyond_its_certificate() {
 }
 
 #[tokio::test]
-async fn answers_to_pings_do_not_pile_up_for_a_client_that_reads_none() {
+async fn pongs_do_not_pile_up_for_a_client_that_does_not_read() {
     let (api, (mut client, ours)) = (TestApi::start().await, duplex(64 << 10));
     let user = Some(admin(SystemTime::now() + IDLE_TIMEOUT));
     let handshake = "GET /api/v1/secrets?watch=1 HTTP/1.1\r\nconnection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: a\r\n\r\n";
     client.write_all(handshake.as_bytes()).await.unwrap();
     within(serve_api(api.server.clone(), ours, ([127, 0, 0, 1], 1).into(), user, CancellationToken::new())).await;
-    // RFC 6455, 5.2: the longest ping, and the end, both under a mask of zeros.
+    // RFC 6455, section 5.2: the largest ping and a close frame, both with a zero mask.
     let (ping, close) = ([&[0x89, 0x80 | 125][..], &[0; 4 + 125]].concat(), [0x88, 0x80, 0, 0, 0, 0]);
     within(client.write_all(&[&ping.repeat(3 * MAX_UNSENT_BYTES / ping.len())[..], &close].concat())).await.unwrap();
     let kept = within(client.read_to_end(&mut Vec::new())).await.unwrap();

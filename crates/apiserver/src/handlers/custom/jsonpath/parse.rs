@@ -1,19 +1,19 @@
-//! The way from a text to a path.
+//! The JSONPath parser.
 
 use super::{Condition, Filter, Path, PathStep, Selector};
 use serde_json::Value;
 use std::cmp::Ordering;
 use std::str::Chars;
 
-/// What ends a name, unless a backslash stands before it.
+/// The characters that end a name unless they are escaped with a backslash.
 const TERMINATORS: [char; 12] = [' ', '\t', '\r', '\n', '.', ',', '[', ']', '$', '@', '{', '}'];
 const OPERATORS: [char; 4] = ['!', '<', '>', '='];
 
 impl Path {
-    /// Reads a path; `None` if client-go would not take it. To client-go it is a template in braces: what would follow a closing brace is
-    /// another part of that, and not the one that counts.
+    /// Parses a path, or returns `None` if client-go would reject it. client-go wraps the path in braces as a template, so anything after a
+    /// `}` is ignored.
     pub(in crate::handlers::custom) fn parse(text: &str) -> Option<Self> {
-        // The brace has to be there: a backslash at the end of the text takes it away.
+        // Append the closing brace, because a trailing backslash must escape it and fail.
         let braced = format!("{text}}}");
         let mut reader = Reader { rest: &braced, steps: Vec::new() };
         while !reader.rest.starts_with('}') {
@@ -23,7 +23,7 @@ impl Path {
     }
 }
 
-/// Reads a path from left to right. What fails to be read makes the whole text no path.
+/// A left-to-right parser. Any error makes the whole path invalid.
 struct Reader<'a> {
     rest: &'a str,
     steps: Vec<PathStep>,
@@ -43,7 +43,7 @@ impl<'a> Reader<'a> {
         let first = chars.next()?;
         self.rest = chars.as_str();
         match first {
-            // The object itself is where every path begins, whatever it is called.
+            // Both `@` and `$` refer to the current value.
             ' ' | '@' | '$' => Some(()),
             '.' => self.field(),
             '[' => self.brackets(),
@@ -59,7 +59,7 @@ impl<'a> Reader<'a> {
         Some(())
     }
 
-    /// Takes everything up to the first letter that ends it.
+    /// Consumes the text up to the first character for which `ends` is true.
     fn until(&mut self, ends: impl FnMut(char) -> bool) -> &'a str {
         let (text, rest) = self.rest.split_at(self.rest.find(ends).unwrap_or(self.rest.len()));
         self.rest = rest;
@@ -84,7 +84,7 @@ impl<'a> Reader<'a> {
         if self.rest.starts_with(is_word) { self.field() } else { Some(()) }
     }
 
-    /// An index, a slice, a key in quotes, or several of them.
+    /// Parses an index, a slice, a quoted key, or a union of those.
     fn brackets(&mut self) -> Option<()> {
         let (inside, rest) = self.rest.split_once(']')?;
         self.rest = rest;
@@ -96,15 +96,14 @@ impl<'a> Reader<'a> {
         }
         let key = inside.strip_prefix('\'').and_then(|key| key.strip_suffix('\'')).filter(|key| !key.contains('\''));
         let Some(key) = key else { return self.push(range(inside)?) };
-        // There is a path in the quotes, not a name: `['a.b']` is `.a.b`, and the field `a.b` is `['a\.b']`.
+        // The quotes contain a path, not a name: `['a.b']` is `.a.b`, and the field `a.b` is `['a\.b']`.
         self.steps.extend(Path::parse(&format!(".{key}"))?.steps);
         Some(())
     }
 
-    /// What lets items through. Filters cannot stand deep in each other: the first parenthesis ends all that have not hidden it in quotes,
-    /// and there are but two kinds of those.
+    /// Parses a filter. Recursion is shallow: the first `)` outside quotes ends the filter, and there are only two kinds of quotes.
     fn filter(&mut self) -> Option<()> {
-        // Of all quotes the first pair counts.
+        // Only the first pair of quotes counts.
         let (mut quote, mut closed, mut before) = (None, false, '(');
         let inside = self.until(|character| {
             match (character, quote) {
@@ -120,7 +119,7 @@ impl<'a> Reader<'a> {
         let right = rest.trim_start_matches(OPERATORS);
         let operator = rest.strip_suffix(right)?;
         let filter = match (left, operator.len(), right) {
-            // A single sign at the end belongs to the name before it.
+            // A single trailing operator character is part of the name.
             (_, 0, _) | (_, 1, "") => Filter { left: Path::parse(inside)?, condition: None },
             ("", ..) | (.., "") => return None,
             _ => Filter { left: Path::parse(left)?, condition: Some(Condition { test: test(operator), right: Path::parse(right)? }) },
@@ -151,7 +150,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Whether a word may begin so.
+/// Whether an identifier may start with this character.
 fn is_word(character: char) -> bool {
     character == '_' || character.is_alphanumeric()
 }
@@ -170,7 +169,7 @@ fn test(operator: &str) -> Option<fn(Ordering) -> bool> {
     Some(test)
 }
 
-/// What `*`, `index`, `start:end` or `start:end:step` names.
+/// Parses `*`, `index`, `start:end` or `start:end:step`.
 fn range(text: &str) -> Option<Selector> {
     let text = if text == "*" { ":" } else { text };
     let number = |text: &str| match text {
@@ -187,7 +186,7 @@ fn range(text: &str) -> Option<Selector> {
     }
 }
 
-/// The text between quotes, without its escapes.
+/// Resolves the escapes in a quoted string.
 fn unescaped(text: &str, quote: char) -> Option<String> {
     let (mut chars, mut plain) = (text.chars(), String::new());
     while let Some(character) = chars.next() {
@@ -200,7 +199,7 @@ fn unescaped(text: &str, quote: char) -> Option<String> {
     Some(plain)
 }
 
-/// The letter that an escape of Go's stands for; the backslash has been taken.
+/// Parses a Go escape sequence after its backslash.
 fn escaped(chars: &mut Chars<'_>, quote: char) -> Option<char> {
     let digits = match chars.next()? {
         'a' => return Some('\u{7}'),

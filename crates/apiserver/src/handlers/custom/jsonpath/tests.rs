@@ -14,7 +14,7 @@ fn crown() -> Value {
     }})
 }
 
-/// Each of these finds what `kubectl get -o jsonpath` prints of the same object; null where that fails.
+/// The expected values are what `kubectl get -o jsonpath` prints for the same object, and null where it fails.
 fn check(cases: &[(&str, Value)]) {
     let object = crown();
     for (text, expected) in cases {
@@ -47,7 +47,7 @@ fn paths_lead_through_fields_and_items() {
         (".spec.l[-4].v", json!(null)),
         (".spec.l.n", json!([])),
         (".spec.l[*].v", json!([1, 2, 3])),
-        // Where kubectl stops at an empty list, the search goes on; client-go has a test of its own for that by now.
+        // Older kubectl versions stop at an empty list. Current client-go continues, as this does.
         (".spec.l[*].tags[*]", json!(["p", "q", "r"])),
         (".spec.l[1:].v", json!([2, 3])),
         (".spec.l[:-1].v", json!([1, 2])),
@@ -72,7 +72,7 @@ fn paths_lead_through_fields_and_items() {
 }
 
 #[test]
-fn filters_let_through_what_they_ask_for() {
+fn filters_select_matching_items() {
     check(&[
         (r#".spec.l[?(@.n=="x")].v"#, json!([1])),
         (".spec.l[?( @.n == 'x' )].v", json!([1])),
@@ -96,9 +96,9 @@ fn filters_let_through_what_they_ask_for() {
         (r#".spec.l[?(@.n!="it's (a)b")].v"#, json!([1, 2, 3])),
         (r#".spec.l[?(@.n=="\x78")].v"#, json!([1])),
         (r#".spec.l[?(@.n!="\"")].v"#, json!([1, 2, 3])),
-        // Where the first item of an empty list is asked for, the list counts as found.
+        // Indexing an empty list fails, which an existence filter counts as a match.
         (".spec.l[?(@.tags[0])].v", json!([1, 2, 3])),
-        // One comparison that cannot be made spoils all.
+        // One invalid comparison fails the whole path.
         (".spec.l[?(@.w<1)].v", json!(null)),
         (".spec.l[?(@.v=='y')].v", json!(null)),
         (".spec.l[?(@.up<true)].v", json!(null)),
@@ -114,7 +114,7 @@ fn filters_let_through_what_they_ask_for() {
 }
 
 #[test]
-fn what_cannot_be_read_is_no_path() {
+fn invalid_paths_are_rejected() {
     let nested = format!(".a{}{}", "[?(@.a".repeat(10_000), ")]".repeat(10_000));
     let open = ["[?(", "['", "["].map(|part| part.repeat(10_000));
     let texts = [
@@ -147,19 +147,19 @@ fn what_cannot_be_read_is_no_path() {
 }
 
 #[test]
-fn a_search_that_would_not_end_is_given_up() {
+fn evaluation_stops_at_its_budget() {
     let deep = (0..100).fold(json!([]), |inside, _| json!([inside]));
     let descents = |count| Path::parse(&"...*".repeat(count)).unwrap();
     assert_eq!(descents(1).find(&deep).map(|found| found.len()), Some(100));
     assert!(descents(40).find(&deep).is_none());
-    // What is looked at counts, whether it is found or not.
+    // Visited values count whether they match or not.
     let (wide, often) = (json!({"a": vec![1; 10_000]}), ["'a'"; 1000].join(","));
     for rest in ["..b", "[?(@!=@)]"] {
         assert!(Path::parse(&format!("[{often}]{rest}")).unwrap().find(&wide).is_none(), "{rest}");
     }
 }
 
-/// Texts that are nearly paths.
+/// Random strings made of JSONPath tokens.
 fn any_path() -> impl Strategy<Value = String> {
     const PARTS: &[&str] = &[
         ".", "..", "*", "[", "]", "[?(", ")]", "(", ")", "@", "$", "'", "\"", "\\", ",", ":", "-", "1", "2.5", "==", "<", "=", "!", " ",
@@ -170,7 +170,7 @@ fn any_path() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn any_text_is_read_and_followed_without_a_panic(text in prop_oneof![any_path(), any::<String>()]) {
+    fn arbitrary_text_never_panics(text in prop_oneof![any_path(), any::<String>()]) {
         let object = crown();
         if let Some(path) = Path::parse(&text) {
             let _ = path.find(&object);

@@ -1,4 +1,4 @@
-//! The events of one watch, in the form that its client wants.
+//! Encodes the events of a watch in its negotiated format.
 
 use crate::codec::encode::TypeMeta;
 use crate::codec::media::{Format, View};
@@ -10,67 +10,67 @@ use std::sync::Arc;
 use tricorn_meta::Status;
 use tricorn_registry::{Batch, ChangeKind, Object, WatchEvent};
 
-/// About as much as an event has around its object.
+/// An estimate of an event's framing.
 const FRAME_BYTES: usize = 64;
 
-/// Writes events.
+/// Encodes the events of one watch.
 pub(super) struct EventEncoder {
     handler: Arc<ResourceHandler>,
-    form: Format,
-    /// What objects are shown as, but for Tables, which are documents of their own.
+    format: Format,
+    /// The type of the objects in events. Tables carry their own.
     type_meta: TypeMeta,
-    /// Only the first Table of a watch says what its columns are.
+    /// Only the first Table of a watch has column definitions.
     columns_sent: bool,
-    /// The name of the form that events have for all watches with the same wishes.
+    /// Identifies the encoding, so that watches with the same one share their encoded batches.
     cache_key: Arc<str>,
 }
 
 impl EventEncoder {
-    pub(super) fn new(handler: Arc<ResourceHandler>, form: Format) -> Self {
-        let type_meta = TypeMeta::object(&handler, form.view);
-        // A definition may have changed its schema or columns between two watches.
+    pub(super) fn new(handler: Arc<ResourceHandler>, format: Format) -> Self {
+        let type_meta = TypeMeta::object(&handler, format.view);
+        // The CRD's schema or columns may have changed between two watches.
         let since = handler.custom_kind().map_or(0, |kind| kind.since);
-        let cache_key = format!("{} {since} {form:?}", handler.api_version()).into();
-        Self { handler, form, type_meta, columns_sent: false, cache_key }
+        let cache_key = format!("{} {since} {format:?}", handler.api_version()).into();
+        Self { handler, format, type_meta, columns_sent: false, cache_key }
     }
 
-    /// All events of a batch, written once for all watches that tell them in the same form. `None`: this watch has to write them itself, as far as
-    /// they can be written.
+    /// Encodes a batch once for all watches with the same format. Returns `None` if this watch must encode the events one by one: for its
+    /// first Table, or to get as far as an encoding error.
     pub(super) fn shared(&mut self, batch: &Batch) -> Option<Bytes> {
-        if matches!(self.form.view, View::Table(..)) && !self.columns_sent {
+        if matches!(self.format.view, View::Table(..)) && !self.columns_sent {
             return None;
         }
-        let form = self.cache_key.clone();
+        let format = self.cache_key.clone();
         let write = || {
             let size = |event: &WatchEvent| event.object.body().len() + FRAME_BYTES;
-            // Metadata are a small part of most objects.
-            let capacity: usize = if self.form.view == View::Object { batch.events.iter().map(size).sum() } else { 0 };
+            // Reserve only for whole objects. Metadata is usually a small part of them.
+            let capacity: usize = if self.format.view == View::Object { batch.events.iter().map(size).sum() } else { 0 };
             let mut out = Vec::with_capacity(capacity);
             batch.events.iter().try_for_each(|event| self.event(event, &mut out))?;
             Ok::<Bytes, Status>(out.into())
         };
-        batch.written(&form, write).ok()
+        batch.written(&format, write).ok()
     }
 
-    /// What happened to an object.
+    /// Appends the event for a change.
     pub(super) fn event(&mut self, event: &WatchEvent, out: &mut Vec<u8>) -> Result<(), Status> {
         self.object(event.kind, &event.object, out)
     }
 
-    /// An object that was there when the watch began.
+    /// Appends the `ADDED` event for an object that existed when the watch started.
     pub(super) fn added(&mut self, object: &Object, out: &mut Vec<u8>) -> Result<(), Status> {
         self.object(ChangeKind::Added, object, out)
     }
 
-    /// The end of the watch, with its reason.
+    /// Appends the `ERROR` event that ends the watch.
     pub(super) fn error(&self, err: &Status, out: &mut Vec<u8>) {
         let status = err.to_json();
-        if let Ok(item) = encode::value_item(self.form.encoding, &status) {
-            encode::event(self.form.encoding, "ERROR", &TypeMeta::of(&status), &item, out);
+        if let Ok(item) = encode::value_item(self.format.encoding, &status) {
+            encode::event(self.format.encoding, "ERROR", &TypeMeta::of(&status), &item, out);
         }
     }
 
-    /// Tells how far the store has come, on an object that has nothing but its version.
+    /// Appends a `BOOKMARK` event, whose object has only a `resourceVersion`.
     pub(super) fn bookmark(&mut self, revision: i64, initial_end: bool, out: &mut Vec<u8>) -> Result<(), Status> {
         let mut metadata = json!({"resourceVersion": revision.to_string()});
         if initial_end {
@@ -81,22 +81,22 @@ impl EventEncoder {
     }
 
     fn object(&mut self, kind: ChangeKind, object: &Object, out: &mut Vec<u8>) -> Result<(), Status> {
-        if matches!(self.form.view, View::Table(..)) {
+        if matches!(self.format.view, View::Table(..)) {
             return self.value(kind.as_str(), &object.glance(), out);
         }
-        let item = encode::item(&self.handler, self.form, object)?;
-        encode::event(self.form.encoding, kind.as_str(), &self.type_meta, &item, out);
+        let item = encode::item(&self.handler, self.format, object)?;
+        encode::event(self.format.encoding, kind.as_str(), &self.type_meta, &item, out);
         Ok(())
     }
 
-    /// A value that nothing is kept of.
+    /// Appends an event without using the object's cached encoding.
     fn value(&mut self, event: &str, value: &Value, out: &mut Vec<u8>) -> Result<(), Status> {
-        let mut viewed = respond::to_view(&self.handler, self.form.view, value);
-        if matches!(self.form.view, View::Table(..)) && std::mem::replace(&mut self.columns_sent, true) {
+        let mut viewed = respond::to_view(&self.handler, self.format.view, value);
+        if matches!(self.format.view, View::Table(..)) && std::mem::replace(&mut self.columns_sent, true) {
             viewed["columnDefinitions"] = Value::Null;
         }
-        let item = encode::value_item(self.form.encoding, &viewed)?;
-        encode::event(self.form.encoding, event, &self.type_meta, &item, out);
+        let item = encode::value_item(self.format.encoding, &viewed)?;
+        encode::event(self.format.encoding, event, &self.type_meta, &item, out);
         Ok(())
     }
 }
@@ -110,7 +110,7 @@ mod tests {
     use crate::handlers::{HandlerTable, RuntimeConfig};
 
     #[test]
-    fn watches_with_the_same_wishes_share_one_text() {
+    fn watches_with_the_same_format_share_one_buffer() {
         let handlers = HandlerTable::builtin(&RuntimeConfig::default());
         let event = |kind, name: &str| {
             let object = json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": name}});

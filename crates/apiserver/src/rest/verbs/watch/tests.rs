@@ -21,7 +21,7 @@ use tricorn_schema::protobuf;
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const METADATA: &str = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
 
-/// A watch as its client sees it.
+/// The client side of a watch.
 struct WatchClient {
     media: String,
     body: Body,
@@ -36,7 +36,7 @@ impl WatchClient {
         Self { media, body: response.into_body(), unread: Vec::new() }
     }
 
-    /// Reads on until `split` finds a whole event at the beginning of what is there.
+    /// Reads until `split` finds a complete event at the start of the buffer.
     async fn next<T>(&mut self, split: impl Fn(&[u8]) -> Option<(T, usize)>) -> T {
         loop {
             if let Some((event, length)) = split(&self.unread) {
@@ -65,7 +65,7 @@ impl WatchClient {
     }
 
     async fn cbor(&mut self) -> Value {
-        // Events are not delimited: one is whole when it can be read.
+        // Events have no delimiter, so find the shortest prefix that decodes.
         self.next(|unread| (1..=unread.len()).find_map(|length| Some((cbor::decode(&unread[..length]).ok()?, length)))).await
     }
 }
@@ -75,7 +75,7 @@ fn map(name: &str, value: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_in_protobuf_tells_what_one_in_json_tells() {
+async fn a_protobuf_watch_has_the_same_events_as_a_json_watch() {
     let api = TestApi::start().await;
     let first = api.create(MAPS, &map("a", "1")).await;
     let path = format!("{MAPS}?watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true");
@@ -122,7 +122,7 @@ async fn a_watch_in_cbor_is_a_sequence() {
 async fn a_watch_ends_with_a_status_in_its_own_encoding() {
     let api = TestApi::start().await;
     api.create(MAPS, &map("a", "1")).await;
-    // Nothing is that old.
+    // Revision 1 is compacted below.
     let path = format!("{MAPS}?watch=true&resourceVersion=1");
     let request = CompactionRequest { revision: 3, physical: true };
     api.server.storage.registry.store().compact(request).await.unwrap();
@@ -137,9 +137,9 @@ async fn a_watch_ends_with_a_status_in_its_own_encoding() {
     api.stop().await;
 }
 
-/// As upstream has it since it streams lists, whether or not the client asks for one.
+/// As upstream since streaming lists, even without `sendInitialEvents`.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_takes_bookmarks_is_told_where_the_beginning_ends() {
+async fn a_bookmark_marks_the_end_of_the_initial_events() {
     let api = TestApi::start().await;
     let made = api.create(MAPS, &map("a", "1")).await;
     let version = made["metadata"]["resourceVersion"].as_str().unwrap();
@@ -162,14 +162,14 @@ async fn who_takes_bookmarks_is_told_where_the_beginning_ends() {
         }
         assert_eq!(seen, expected, "{query}");
         api.delete(&format!("{MAPS}/b")).await;
-        // A watch from revision 0 begins with whatever the server knows: it is to know this.
+        // A watch from revision 0 starts from the cache, so bring that up to date.
         api.get(MAPS, "").await;
     }
     api.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bookmark_says_how_much_further_than_the_last_event_the_store_has_come() {
+async fn a_bookmark_reports_progress_beyond_the_last_event() {
     let api = TestApi::start().await;
     let handler = api.server.storage.handler("", "v1", "configmaps").unwrap();
     let watch = api
@@ -195,7 +195,7 @@ async fn a_bookmark_says_how_much_further_than_the_last_event_the_store_has_come
     };
     api.create(MAPS, &map("a", "1")).await;
     let other = api.create("/api/v1/namespaces", &json!({"metadata": {"name": "b"}})).await;
-    // Whoever reads as of now takes the cache along.
+    // A consistent read brings the cache up to date.
     api.get(MAPS, "").await;
     assert!(matches!(within(watch_stream.next_update()).await, Some(WatchUpdate::Batch(batch)) if batch.events.len() == 1));
     let seen = match watch_stream.bookmark() {
@@ -203,12 +203,12 @@ async fn a_bookmark_says_how_much_further_than_the_last_event_the_store_has_come
         _ => String::new(),
     };
     assert_eq!(other["metadata"]["resourceVersion"], seen);
-    assert!(watch_stream.bookmark().is_none(), "it is known now");
+    assert!(watch_stream.bookmark().is_none(), "the revision has been sent");
     api.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pod_that_goes_at_once_says_so_at_its_end() {
+async fn a_pod_deleted_at_once_has_a_deletion_timestamp_in_its_last_event() {
     let api = TestApi::start().await;
     let pods = "/api/v1/namespaces/default/pods";
     api.create_pod("a", &json!({"phase": "Pending"})).await;
@@ -226,7 +226,7 @@ async fn a_pod_that_goes_at_once_says_so_at_its_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_object_is_read_and_not_watched_by_its_own_path() {
+async fn the_watch_parameter_is_ignored_for_a_single_object() {
     let api = TestApi::start().await;
     let made = api.create(MAPS, &map("a", "1")).await;
     assert_eq!(api.get(&format!("{MAPS}/a?watch=true"), "").await, (200, made));
@@ -234,7 +234,7 @@ async fn one_object_is_read_and_not_watched_by_its_own_path() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ten_thousand_watchers_are_each_told_everything_once_and_in_order() {
+async fn ten_thousand_watchers_each_get_every_event_once_and_in_order() {
     let api = TestApi::start().await;
     let first = api.create(MAPS, &map("a", "1")).await;
     let path = format!("{MAPS}?watch=true&resourceVersion={}", first["metadata"]["resourceVersion"].as_str().unwrap());
@@ -249,7 +249,7 @@ async fn ten_thousand_watchers_are_each_told_everything_once_and_in_order() {
     api.delete(&format!("{MAPS}/b")).await;
     let mut seen = watchers.join_all().await;
     seen.dedup();
-    assert_eq!(seen.len(), 1, "all are told the same");
+    assert_eq!(seen.len(), 1, "all watchers get the same events");
     let events = seen[0].iter().map(|(kind, object)| json!([kind, protobuf::decode(object).unwrap()["data"]["k"]]));
     assert_eq!(events.collect::<Value>(), json!([["ADDED", "2"], ["MODIFIED", "3"], ["DELETED", "2"]]));
     api.stop().await;
