@@ -1,1 +1,25 @@
-//! Joining, trust, tokens and backups of a cluster.
+//! Cluster lifecycle: joining servers and agents, join tokens, the cluster's keys and certificates, and snapshots.
+//!
+//! [`join`] is the side of a node that starts, and [`routes`] the side of the running servers, under `/tricorn/v1/`. This crate does not
+//! depend on a storage engine: the binary passes one in.
+
+pub mod backup;
+mod certificates;
+mod error;
+mod history;
+pub mod join;
+mod keys;
+mod node_names;
+pub mod protocol;
+pub mod routes;
+mod server_file;
+mod tokens;
+
+pub use certificates::{ServerCertificates, ServerNames};
+pub use keys::ClusterKeys;
+pub use server_file::ServerFile;
+pub use tokens::JoinTokens;
+
+// Only unifies Cargo's features.
+#[cfg(test)]
+use workspace_hack as _;

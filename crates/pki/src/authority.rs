@@ -1,4 +1,4 @@
-//! A certificate authority and what it issues.
+//! A certificate authority, and the profiles of the certificates that it issues.
 
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
@@ -13,7 +13,7 @@ use rustls::pki_types::pem::PemObject;
 use crate::inspect::parse;
 use crate::{Error, sha256_hex};
 
-/// Certificates start this long before "now", so that a peer whose clock lags accepts them, if only by an hour of summer time.
+/// Certificates are backdated by this much, so that a peer whose clock lags (by a wrong daylight saving offset, say) accepts them.
 const CLOCK_SKEW: Duration = Duration::from_hours(1);
 
 /// A certificate and the private key that belongs to it, both as PEM.
@@ -36,26 +36,26 @@ impl std::fmt::Debug for Identity {
 /// What a certificate may be used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Usage {
-    /// To be shown by a server.
+    /// Server authentication.
     Server,
-    /// To be shown by a client.
+    /// Client authentication.
     Client,
-    /// Both, as between equals.
+    /// Both, for members of a cluster.
     Peer,
 }
 
-/// What a certificate to be issued shall say.
+/// The content of a certificate to issue.
 #[derive(Clone, Debug)]
 pub struct Profile {
     /// The subject's common name: to Kubernetes, the user's name.
     pub common_name: String,
     /// The subject's organizations: to Kubernetes, the user's groups.
     pub organizations: Vec<String>,
-    /// DNS names and IP addresses (in text form) at which a server answers.
+    /// The subject alternative names: DNS names and IP addresses.
     pub names: Vec<String>,
     /// What it may be used for.
     pub usage: Usage,
-    /// How long it is good for.
+    /// How long it is valid.
     pub lifetime: Duration,
 }
 
@@ -71,18 +71,18 @@ impl Profile {
         }
     }
 
-    /// A server that answers at `names`.
+    /// A server with the subject alternative names `names`.
     pub fn server(common_name: impl Into<String>, names: Vec<String>, lifetime: Duration) -> Self {
         Self { common_name: common_name.into(), organizations: Vec::new(), names, usage: Usage::Server, lifetime }
     }
 
-    /// One of several equals: a server that answers at `names` and a client of the others.
+    /// A cluster member, which is both a server at `names` and a client of the other members.
     pub fn peer(common_name: impl Into<String>, names: Vec<String>, lifetime: Duration) -> Self {
         Self { usage: Usage::Peer, ..Self::server(common_name, names, lifetime) }
     }
 }
 
-/// A certificate authority: its own certificate, and the key that signs what it issues.
+/// A CA certificate and its signing key.
 pub struct Authority {
     certificate_pem: String,
     certificate_der: CertificateDer<'static>,
@@ -96,20 +96,20 @@ impl std::fmt::Debug for Authority {
 }
 
 impl Authority {
-    /// Makes a new authority with a new key, good from `now` (less a little for clocks that lag) for `lifetime`.
+    /// Generates a CA with a new key, valid from shortly before `now` for `lifetime`.
     pub fn create(common_name: &str, now: SystemTime, lifetime: Duration) -> Result<Self, Error> {
         let what = || format!("certificate authority {common_name:?}");
-        let key = key_pair().map_err(|error| Error::make(what(), error))?;
+        let key = key_pair().map_err(|error| Error::create(what(), error))?;
         let mut params = CertificateParams::default();
         params.distinguished_name = distinguished_name(common_name, &[])?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         set_validity(&mut params, now, lifetime);
-        let certificate = params.self_signed(&key).map_err(|error| Error::make(what(), error))?;
+        let certificate = params.self_signed(&key).map_err(|error| Error::create(what(), error))?;
         Ok(Self { certificate_pem: certificate.pem(), certificate_der: certificate.der().clone(), issuer: Issuer::new(params, key) })
     }
 
-    /// Takes up an authority from what [`Self::certificate_pem`] and [`Self::key_pem`] gave.
+    /// Loads a CA from the output of [`Self::certificate_pem`] and [`Self::key_pem`].
     pub fn from_pem(certificate_pem: &str, key_pem: &str) -> Result<Self, Error> {
         let certificate_der = CertificateDer::from_pem_slice(certificate_pem.as_bytes())
             .map_err(|error| Error::read("certificate authority's certificate", error))?;
@@ -122,22 +122,22 @@ impl Authority {
         Ok(Self { certificate_pem: certificate_pem.to_owned(), certificate_der, issuer })
     }
 
-    /// The authority's certificate: what others need in order to trust it.
+    /// The CA certificate (PEM).
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }
 
-    /// The signing key. Whoever has it is the cluster.
+    /// The signing key (PEM). Its holder can impersonate anyone in the cluster.
     pub fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
-    /// SHA-256 of the certificate (DER), in hexadecimal: how a join token names its cluster.
+    /// The SHA-256 of the certificate (DER) in hexadecimal, by which a join token identifies its cluster.
     pub fn hash(&self) -> String {
         sha256_hex(&self.certificate_der)
     }
 
-    /// Whether its key has signed this certificate (PEM). The issuer's name does not tell: the authorities of all clusters have the same.
+    /// Whether this CA's key signed the certificate (PEM). The issuer name is not enough, since it is the same in all clusters.
     pub fn has_issued(&self, certificate_pem: &str) -> bool {
         let Ok(der) = CertificateDer::from_pem_slice(certificate_pem.as_bytes()) else { return false };
         let (Ok(certificate), Ok(own)) = (parse(&der), parse(&self.certificate_der)) else { return false };
@@ -147,8 +147,8 @@ impl Authority {
     /// Issues a certificate with a new key.
     pub fn issue(&self, profile: &Profile, now: SystemTime) -> Result<Identity, Error> {
         let what = || format!("certificate for {:?}", profile.common_name);
-        let key = key_pair().map_err(|error| Error::make(what(), error))?;
-        let certificate = self.params(profile, now)?.signed_by(&key, &self.issuer).map_err(|error| Error::make(what(), error))?;
+        let key = key_pair().map_err(|error| Error::create(what(), error))?;
+        let certificate = self.params(profile, now)?.signed_by(&key, &self.issuer).map_err(|error| Error::create(what(), error))?;
         Ok(Identity { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() })
     }
 
@@ -161,28 +161,27 @@ impl Authority {
         Ok(params)
     }
 
-    /// Issues a certificate for a public key (PEM) whose private half stays with whoever made it: see [`new_key`]. All that the
-    /// certificate says is ours.
+    /// Issues a certificate for a public key (PEM), such as one from [`new_key`]. Everything but the key comes from `profile`.
     pub fn certify(&self, profile: &Profile, public_key_pem: &str, now: SystemTime) -> Result<String, Error> {
         let key = SubjectPublicKeyInfo::from_pem(public_key_pem).map_err(|error| Error::read("public key", error))?;
         let params = self.params(profile, now)?;
         let certificate = params.signed_by(&key, &self.issuer);
         certificate
             .map(|certificate| certificate.pem())
-            .map_err(|error| Error::make(format!("certificate for {:?}", profile.common_name), error))
+            .map_err(|error| Error::create(format!("certificate for {:?}", profile.common_name), error))
     }
 
-    /// Issues a certificate for a signing request (PEM): subject, names and public key are the request's, everything
-    /// else is ours. Whether the requester may have that subject is for the caller to decide, before this.
+    /// Issues a certificate for a signing request (PEM). Only the subject, names and public key come from the request. The caller must
+    /// first check that the requester may have that subject.
     pub fn sign_request(&self, request_pem: &str, usage: Usage, now: SystemTime, lifetime: Duration) -> Result<String, Error> {
         let mut request =
             CertificateSigningRequestParams::from_pem(request_pem).map_err(|error| Error::read("certificate signing request", error))?;
         self.restrict(&mut request.params, usage, now, lifetime);
-        let certificate = request.signed_by(&self.issuer).map_err(|error| Error::make("certificate for a signing request", error))?;
+        let certificate = request.signed_by(&self.issuer).map_err(|error| Error::create("certificate for a signing request", error))?;
         Ok(certificate.pem())
     }
 
-    /// Sets everything that the subject has no say in.
+    /// Sets the fields that a requester must not choose.
     fn restrict(&self, params: &mut CertificateParams, usage: Usage, now: SystemTime, lifetime: Duration) {
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
@@ -196,24 +195,24 @@ impl Authority {
     }
 }
 
-/// Every key that is made here is on P-256: tokens are signed with ES256, and a handshake with P-384 costs many times as much.
+/// Generates a P-256 key: tokens are signed with ES256, and a handshake with P-384 costs several times as much.
 pub(crate) fn key_pair() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
-/// A new key pair, both halves as PEM: the private one (PKCS#8), and the public one for [`Authority::certify`].
+/// Generates a key pair as PEM: the private key (PKCS#8), and the public key for [`Authority::certify`].
 pub fn new_key() -> Result<(String, String), Error> {
-    let key = key_pair().map_err(|error| Error::make("key".to_owned(), error))?;
+    let key = key_pair().map_err(|error| Error::create("key".to_owned(), error))?;
     Ok((key.serialize_pem(), key.public_key_pem()))
 }
 
-/// The public half (PEM) of a private key (PEM).
+/// The public key (PEM) of a private key (PEM).
 pub(crate) fn public_key(key_pem: &str) -> Result<String, Error> {
     let key = KeyPair::from_pem(key_pem).map_err(|error| Error::read("private key", error))?;
     Ok(key.public_key_pem())
 }
 
-/// SHA-256 of a public key, in hexadecimal; it does not depend on how its PEM is laid out.
+/// The SHA-256 of a public key in hexadecimal, independent of the PEM's formatting.
 pub fn public_key_hash(public_key_pem: &str) -> Result<String, Error> {
     let key = SubjectPublicKeyInfo::from_pem(public_key_pem).map_err(|error| Error::read("public key", error))?;
     Ok(sha256_hex(&rcgen::PublicKeyData::subject_public_key_info(&key)))
@@ -224,7 +223,7 @@ fn set_validity(params: &mut CertificateParams, now: SystemTime, lifetime: Durat
     params.not_after = (now + lifetime).into();
 }
 
-/// The certificate library keeps one value an attribute type; spelling the type in two ways makes room for two.
+/// rcgen keeps one value per attribute type, so a second organization is added under the same OID as a custom type.
 fn distinguished_name(common_name: &str, organizations: &[&str]) -> Result<DistinguishedName, Error> {
     const ORGANIZATION: &[u64] = &[2, 5, 4, 10];
     let mut name = DistinguishedName::new();
@@ -237,7 +236,7 @@ fn distinguished_name(common_name: &str, organizations: &[&str]) -> Result<Disti
         }
         more => {
             let what = format!("certificate for {common_name:?}");
-            return Err(Error::make(what, format!("{} organizations, at most two are supported", more.len())));
+            return Err(Error::create(what, format!("{} organizations, at most two are supported", more.len())));
         }
     }
     name.push(DnType::CommonName, common_name);
@@ -248,7 +247,7 @@ fn alternative_name(name: &str) -> Result<SanType, Error> {
     match name.parse::<IpAddr>() {
         Ok(address) => Ok(SanType::IpAddress(address)),
         Err(_) => {
-            let name_ia5 = name.try_into().map_err(|error| Error::make(format!("certificate for the name {name:?}"), error))?;
+            let name_ia5 = name.try_into().map_err(|error| Error::create(format!("certificate for the name {name:?}"), error))?;
             Ok(SanType::DnsName(name_ia5))
         }
     }

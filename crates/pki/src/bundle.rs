@@ -1,4 +1,4 @@
-//! Bundles of trust anchors. Complaints are in the words of Kubernetes.
+//! Validation of trust bundles. The error texts are those of Kubernetes.
 
 use std::collections::BTreeMap;
 
@@ -7,25 +7,26 @@ use crate::pair::{CERTIFICATE, blocks};
 
 const BEGIN: &str = "-----BEGIN ";
 
-/// What is wrong with a PEM document that should hold certificates of authorities: one at least, each once, and nothing else but text between them.
+/// The validation errors of a PEM bundle. It must have at least one CA certificate, no duplicates and no other blocks.
+// RENAME: bundle_errors
 pub fn bundle_complaints(pem: &str) -> Vec<String> {
-    let (mut complaints, mut places) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
-    for (place, entry) in format!("\n{pem}").split(&format!("\n{BEGIN}")).skip(1).enumerate() {
+    let (mut errors, mut indices) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+    for (index, entry) in format!("\n{pem}").split(&format!("\n{BEGIN}")).skip(1).enumerate() {
         match anchor(&format!("{BEGIN}{entry}")) {
-            Ok(der) => places.entry(der).or_default().push(place.to_string()),
-            Err(why) => complaints.push(format!("entry {place} {why}")),
+            Ok(der) => indices.entry(der).or_default().push(index.to_string()),
+            Err(why) => errors.push(format!("entry {index} {why}")),
         }
     }
-    if !complaints.is_empty() {
-        return complaints;
+    if !errors.is_empty() {
+        return errors;
     }
-    if places.is_empty() {
+    if indices.is_empty() {
         return vec!["at least one trust anchor must be provided".to_owned()];
     }
-    places.values().filter(|same| same.len() > 1).map(|same| format!("duplicate trust anchor (indices [{}])", same.join(" "))).collect()
+    indices.values().filter(|same| same.len() > 1).map(|same| format!("duplicate trust anchor (indices [{}])", same.join(" "))).collect()
 }
 
-/// The certificate of one block. Go passes over a block that it cannot read; here it is refused, since another reader may find an anchor in it.
+/// The CA certificate in one PEM block. Go skips an unreadable block; here it is refused, since another parser might find an anchor in it.
 fn anchor(entry: &str) -> Result<Vec<u8>, String> {
     const UNREADABLE: &str = "does not parse as X.509";
     if entry.lines().nth(1).is_some_and(|line| line.contains(':')) {
@@ -35,7 +36,7 @@ fn anchor(entry: &str) -> Result<Vec<u8>, String> {
     if block.label != CERTIFICATE {
         return Err(format!("has bad block type: {}", block.label));
     }
-    // This reader takes any frame, and Go's would find nothing in another.
+    // x509-parser accepts any BEGIN and END lines, but Go requires exactly these.
     let frame: Vec<_> = entry.lines().map(str::trim_end).filter(|line| line.starts_with("-----")).take(2).collect();
     let is_authority = match parse(&block.contents) {
         Ok(certificate) if frame == ["-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"] => certificate.is_ca(),
@@ -51,19 +52,19 @@ mod tests {
     use std::time::{Duration, SystemTime};
 
     #[test]
-    fn nothing_may_follow_a_certificate() {
+    fn trailing_data_after_a_certificate_is_refused() {
         let authority = Authority::create("a", SystemTime::now(), Duration::from_secs(60)).unwrap();
         let der = anchor(authority.certificate_pem()).unwrap();
         assert!(parse(&[&der[..], &[0]].concat()).is_err());
     }
 
     #[test]
-    fn a_bundle_has_authorities_each_once() {
+    fn a_bundle_must_hold_distinct_ca_certificates() {
         let (now, day) = (SystemTime::now(), Duration::from_hours(24));
         let [one, other] = ["a", "b"].map(|name| Authority::create(name, now, day).unwrap());
         let leaf = one.issue(&Profile::peer("peer", vec!["a".into()], day), now).unwrap().certificate_pem;
         let (a, b) = (one.certificate_pem(), other.certificate_pem());
-        for (bundle, complaint) in [
+        for (bundle, expected) in [
             (format!("first: a\n{a}then b\n{b}"), ""),
             (a.replace('\n', "\r\n"), ""),
             ("text".to_owned(), "at least one trust anchor must be provided"),
@@ -74,7 +75,7 @@ mod tests {
             (a.replace("END CERTIFICATE", "END OTHER"), "entry 0 does not parse as X.509"),
             (format!("{a}{}", b.replacen('\n', "\n!", 1)), "entry 1 does not parse as X.509"),
         ] {
-            assert_eq!(bundle_complaints(&bundle).join("; "), complaint, "{bundle}");
+            assert_eq!(bundle_complaints(&bundle).join("; "), expected, "{bundle}");
         }
     }
 }

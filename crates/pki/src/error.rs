@@ -1,52 +1,55 @@
-//! What can go wrong with keys and certificates.
+//! The errors of this crate.
 
 use std::path::PathBuf;
 
-/// A failure of this crate; says which operation failed and on what.
+/// A failed operation on a key, certificate or token.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A certificate or key could not be made.
-    #[error("cannot make {what}: {reason}")]
-    Make {
-        /// What was to be made.
+    /// A certificate, key or TLS configuration could not be created.
+    #[error("cannot create {what}: {reason}")]
+    Create {
+        /// What was being created.
         what: String,
-        /// Why not.
+        /// The cause.
         reason: String,
     },
     /// A PEM block or DER document could not be read.
     #[error("cannot read {what}: {reason}")]
     Read {
-        /// What was to be read.
+        /// What was being read.
         what: String,
-        /// Why not.
+        /// The cause.
         reason: String,
     },
-    /// A token of ours does not have the form it should have.
+    /// A join token has the wrong syntax.
     #[error("malformed join token: {0}")]
     JoinToken(&'static str),
-    /// The certificate authority shown is not the one that the token names.
-    #[error("the server's certificate authority has hash {found}, the join token expects {expected}: wrong server, or somebody in between")]
+    /// The server's CA is not the one in the join token.
+    #[error(
+        "the server's certificate authority has hash {found}, the join token expects {expected}: the server belongs to another cluster, or \
+         the connection is intercepted"
+    )]
     WrongAuthority {
         /// Hash in the token.
         expected: String,
-        /// Hash of what was shown.
+        /// Hash of the server's CA certificate.
         found: String,
     },
     /// A key file could not be written or read.
     #[error("cannot {operation} {}: {source}", path.display())]
     File {
-        /// "read" or "write".
+        /// The operation, such as "read" or "write".
         operation: &'static str,
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The cause.
         source: std::io::Error,
     },
 }
 
 impl Error {
-    pub(crate) fn make(what: impl Into<String>, reason: impl ToString) -> Self {
-        Self::Make { what: what.into(), reason: reason.to_string() }
+    pub(crate) fn create(what: impl Into<String>, reason: impl ToString) -> Self {
+        Self::Create { what: what.into(), reason: reason.to_string() }
     }
 
     pub(crate) fn read(what: impl Into<String>, reason: impl ToString) -> Self {

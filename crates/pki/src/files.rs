@@ -1,4 +1,4 @@
-//! Keys on disk: written whole or not at all, and readable by their owner only.
+//! Atomic, durable writes of keys and certificates. Private keys get mode 0600.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{ErrorKind, Write};
@@ -8,20 +8,20 @@ use std::path::{Path, PathBuf};
 use crate::authority::public_key;
 use crate::{Error, Identity, new_key};
 
-/// Writes a secret to `path` with mode 0600: a reader sees the old content or the new one, whatever happens.
+/// Writes a secret to `path` with mode 0600. A reader sees the old content or the new, even after a crash.
 pub fn write_private(path: &Path, contents: &str) -> Result<(), Error> {
     replace(path, contents, 0o600)
 }
 
-/// Writes something that everybody may read to `path` with mode 0644, as atomically as [`write_private`].
+/// Like [`write_private`], with mode 0644.
 pub fn write_public(path: &Path, contents: &str) -> Result<(), Error> {
     replace(path, contents, 0o644)
 }
 
-/// Writes `NAME.crt` and `NAME.key` in the folder `dir`, the key with mode 0600. The folder is made if missing.
+/// Writes `NAME.crt` and `NAME.key` in the directory `dir`, the key with mode 0600. The directory is created if missing.
 pub fn write_identity(dir: &Path, name: &str, identity: &Identity) -> Result<(), Error> {
-    fs::create_dir_all(dir).map_err(|source| Error::File { operation: "make folder", path: dir.to_owned(), source })?;
-    // The key first: a certificate without its key would be taken for a finished pair.
+    fs::create_dir_all(dir).map_err(|source| Error::File { operation: "create directory", path: dir.to_owned(), source })?;
+    // The key comes first, because the certificate's presence marks the pair as complete.
     write_private(&dir.join(format!("{name}.key")), &identity.key_pem)?;
     write_public(&dir.join(format!("{name}.crt")), &identity.certificate_pem)
 }
@@ -31,16 +31,17 @@ pub fn read_identity(dir: &Path, name: &str) -> Result<Identity, Error> {
     Ok(Identity { certificate_pem: read(&dir.join(format!("{name}.crt")))?, key_pem: read(&dir.join(format!("{name}.key")))? })
 }
 
-/// The public half (PEM) of the private key `NAME.key` in the folder `dir`. Where none is that can be used, a new one is put there first.
+/// Returns the public key (PEM) of `dir/NAME.key`. If that file is missing or invalid, generates and saves a new key first.
+// RENAME: load_or_create_key
 pub fn kept_key(dir: &Path, name: &str) -> Result<String, Error> {
     let path = dir.join(format!("{name}.key"));
     match read(&path).and_then(|key_pem| public_key(&key_pem)) {
         Err(Error::File { source, .. }) if matches!(source.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {}
-        // One that cannot be read just now may be good, and nothing would bring it back.
-        kept @ (Ok(_) | Err(Error::File { .. })) => return kept,
+        // After any other I/O error the key may be intact, and overwriting it could not be undone.
+        existing @ (Ok(_) | Err(Error::File { .. })) => return existing,
         Err(_) => {}
     }
-    fs::create_dir_all(dir).map_err(|source| Error::File { operation: "make folder", path: dir.to_owned(), source })?;
+    fs::create_dir_all(dir).map_err(|source| Error::File { operation: "create directory", path: dir.to_owned(), source })?;
     let (private, public) = new_key()?;
     write_private(&path, &private)?;
     Ok(public)
@@ -71,11 +72,10 @@ fn replace(path: &Path, contents: &str, mode: u32) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]
-    fn keys_are_private_and_files_come_back() {
+    fn files_round_trip_and_keys_are_private() {
         let dir = tempfile::tempdir().unwrap();
         let identity = Identity { certificate_pem: "certificate".into(), key_pem: "key".into() };
         write_identity(&dir.path().join("pki"), "server", &identity).unwrap();
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_stays_what_it_is_while_it_can_be_used() {
+    fn a_key_is_replaced_only_if_it_is_missing_or_invalid() {
         let dir = tempfile::tempdir().unwrap();
         let (pki, hash) = (dir.path().join("pki"), |public: &str| crate::public_key_hash(public).unwrap());
         let first = kept_key(&pki, "node").unwrap();
@@ -99,7 +99,7 @@ mod tests {
         // Not even root can read this one.
         std::os::unix::fs::symlink("loop.key", pki.join("loop.key")).unwrap();
         assert!(kept_key(&pki, "loop").is_err());
-        assert_eq!(hash(&first.replace('\n', "\r\n")), hash(&first), "the same key in other words");
+        assert_eq!(hash(&first.replace('\n', "\r\n")), hash(&first), "the same key with other line endings");
         assert_ne!(hash(&kept_key(&pki, "proxy").unwrap()), hash(&first));
         fs::write(pki.join("node.key"), "damaged").unwrap();
         let second = kept_key(&pki, "node").unwrap();

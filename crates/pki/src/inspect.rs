@@ -1,4 +1,4 @@
-//! What a certificate says: to whom it belongs, and how long.
+//! Reads the subject, names and validity of a certificate.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{Duration, SystemTime};
@@ -10,7 +10,7 @@ use x509_parser::prelude::X509Certificate;
 
 use crate::Error;
 
-/// Whom a certificate names. To Kubernetes, a user and the groups it is in.
+/// A certificate's subject. To Kubernetes, a user and its groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subject {
     /// The common name.
@@ -19,20 +19,20 @@ pub struct Subject {
     pub organizations: Vec<String>,
 }
 
-/// What people want to know of a certificate.
+/// A summary of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateInfo {
-    /// Whom it names.
+    /// Its subject.
     pub subject: Subject,
     /// The issuer's common name.
     pub issuer: String,
     /// DNS names and IP addresses.
     pub names: Vec<String>,
-    /// Good from.
+    /// The start of its validity.
     pub not_before: SystemTime,
-    /// Good until.
+    /// The end of its validity.
     pub not_after: SystemTime,
-    /// Whether it is a certificate authority's own.
+    /// Whether it is a CA certificate.
     pub is_authority: bool,
 }
 
@@ -43,7 +43,7 @@ impl CertificateInfo {
     }
 }
 
-/// Whom the certificate `der` names. Says nothing about whether it is to be trusted.
+/// The subject of the certificate `der`. The certificate is not verified.
 pub fn subject(der: &[u8]) -> Result<Subject, Error> {
     parse(der).map(|certificate| subject_of(&certificate))
 }
@@ -53,9 +53,9 @@ pub fn names(der: &[u8]) -> Result<Vec<String>, Error> {
     names_of(&parse(der)?)
 }
 
-/// Until when the certificate `der` is good.
+/// The expiry time of the certificate `der`.
 pub fn not_after(der: &[u8]) -> Result<SystemTime, Error> {
-    parse(der).map(|certificate| instant(certificate.validity().not_after.timestamp()))
+    parse(der).map(|certificate| system_time(certificate.validity().not_after.timestamp()))
 }
 
 /// Reads the first certificate of a PEM document.
@@ -67,8 +67,8 @@ pub fn certificate_info(pem: &str) -> Result<CertificateInfo, Error> {
         subject: subject_of(&certificate),
         issuer: issuer.to_owned(),
         names: names_of(&certificate)?,
-        not_before: instant(certificate.validity().not_before.timestamp()),
-        not_after: instant(certificate.validity().not_after.timestamp()),
+        not_before: system_time(certificate.validity().not_before.timestamp()),
+        not_after: system_time(certificate.validity().not_after.timestamp()),
         is_authority: certificate.is_ca(),
     })
 }
@@ -89,7 +89,7 @@ fn subject_of(certificate: &X509Certificate<'_>) -> Subject {
     }
 }
 
-/// All that are in `pem`, which must be one at least. An error calls them `what`.
+/// All certificates in `pem`; fails if there is none. `what` names the document in errors.
 pub(crate) fn certificates(pem: &str, what: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
     let certificates: Vec<_> =
         CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(|error| Error::read(what, error))?;
@@ -119,7 +119,7 @@ fn name_text(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
-fn instant(seconds: i64) -> SystemTime {
+fn system_time(seconds: i64) -> SystemTime {
     let distance = Duration::from_secs(seconds.unsigned_abs());
     if seconds < 0 { SystemTime::UNIX_EPOCH - distance } else { SystemTime::UNIX_EPOCH + distance }
 }

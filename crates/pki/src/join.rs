@@ -1,7 +1,6 @@
-//! Join tokens: what a new server or worker is told so that it finds the right cluster and may enter it.
+//! The syntax of join tokens: `TC1<SHA-256 of the CA certificate>::<role>:<secret>`.
 //!
-//! A token reads `TC1<sha-256 of the CA certificate>::<role>:<secret>`. The hash lets the joiner check whom it talks
-//! to before it says the secret; the secret lets the cluster check the joiner.
+//! With the hash, a joining node authenticates the server before it sends the secret. With the secret, the server authenticates the node.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,14 +8,14 @@ use std::str::FromStr;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-use crate::{Error, same_secret};
+use crate::{Error, constant_time_eq};
 
-/// Format number included, so that a later form can be told apart.
+/// Includes a format version.
 const PREFIX: &str = "TC1";
 /// Hexadecimal digits of a SHA-256.
 const HASH_DIGITS: usize = 64;
 
-/// As what a token lets its bearer join.
+/// The role in which a token's holder may join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
     /// One of the servers.
@@ -35,22 +34,21 @@ impl Role {
     }
 }
 
-/// A join token taken apart. `Debug` leaves the secret out; `Display` gives the whole token.
+/// A parsed join token. `Debug` omits the secret; `Display` gives the whole token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
     /// SHA-256 of the cluster's CA certificate, in hexadecimal.
     pub authority_hash: String,
-    /// As what the bearer may join.
+    /// The role in which its holder may join.
     pub role: Role,
-    /// What only the cluster and the bearer know.
+    /// The secret that authenticates its holder.
     pub secret: String,
 }
 
 impl JoinToken {
-    /// Whether the certificate authority that a server has shown (its hash, see [`crate::Authority::hash`]) is the
-    /// one this token names.
+    /// Fails unless `found`, the [hash](crate::Authority::hash) of a server's CA, is the one in this token.
     pub fn check_authority(&self, found: &str) -> Result<(), Error> {
-        if same_secret(&self.authority_hash, found) {
+        if constant_time_eq(&self.authority_hash, found) {
             return Ok(());
         }
         Err(Error::WrongAuthority { expected: self.authority_hash.clone(), found: found.to_owned() })
@@ -91,14 +89,13 @@ impl FromStr for JoinToken {
     }
 }
 
-/// A new secret: 256 random bits in URL-safe letters.
+/// Generates a secret of 256 random bits, in URL-safe Base64.
 pub fn new_secret() -> String {
     URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>())
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     fn token() -> JoinToken {
@@ -106,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_survives_its_text() {
+    fn a_token_round_trips_through_text() {
         let token = token();
         assert_eq!(token.to_string().parse::<JoinToken>().unwrap(), token);
         assert_eq!(format!(" {token}\n").parse::<JoinToken>().unwrap(), token);

@@ -1,4 +1,4 @@
-//! Kubeconfig documents: how clients are told where the cluster is, whom to trust and who they are.
+//! Writes kubeconfig files.
 
 use std::fmt::Write;
 
@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use crate::Identity;
 
-/// By what the user of a kubeconfig proves who it is.
+/// The credentials of a kubeconfig's user.
 #[derive(Clone, Debug)]
 pub enum Credentials {
     /// A client certificate, written into the document.
@@ -27,7 +27,7 @@ pub struct Kubeconfig {
     pub authority_pem: String,
     /// Name of the user entry, e.g. "admin".
     pub user: String,
-    /// The user's proof.
+    /// The user's credentials.
     pub credentials: Credentials,
     /// Namespace of the context; `None`: "default".
     pub namespace: Option<String>,
@@ -59,7 +59,7 @@ impl Kubeconfig {
     }
 }
 
-/// A string as YAML takes it whatever it contains: JSON's strings are YAML's.
+/// Quotes a string for YAML. Every JSON string is a valid YAML string.
 fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_document_holds_what_was_put_in() {
+    fn the_yaml_contains_all_fields() {
         let mut config = Kubeconfig {
             cluster: "tricorn".into(),
             server: "https://127.0.0.1:6443".into(),

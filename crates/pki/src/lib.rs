@@ -1,7 +1,6 @@
-//! Keys, certificates and tokens: everything by which the parts of a cluster, its people and its pods prove who
-//! they are. Certificates and tokens are made and checked here; who is asking, what time it is and what the
-//! bearer may do is somebody else's business. It must never know a socket, a clock or the Kubernetes API; the one
-//! thing it does with the disk is in [`files`]: putting a key there so that nobody else can read it.
+//! Keys, certificates, TLS settings and tokens: creates and verifies the credentials of components, users and pods.
+//!
+//! It must not use sockets or the Kubernetes API, and callers pass in the time. Authorization is left to them. Only [`files`] does I/O.
 
 mod authority;
 mod bundle;
@@ -15,7 +14,7 @@ mod provider;
 mod request;
 mod service_account;
 mod tls;
-mod trusted;
+mod trust_anchors;
 mod unverified;
 mod verify;
 
@@ -29,7 +28,7 @@ pub use pair::{first_key, pair_complaint};
 pub use provider::provider;
 pub use request::{SigningRequest, check_issued};
 pub use service_account::{Claims, KubernetesClaims, Reference, ServiceAccountKey, TokenError, Verifier, public_key_from_pem};
-pub use tls::{ClientAuth, Handshake, RotatingIdentity, client_config, server_config};
+pub use tls::{ClientAuth, RotatingIdentity, TlsPolicy, client_config, server_config};
 pub use unverified::unverified_client_config;
 pub use verify::{Allowed, Authorities, Revoked};
 
@@ -40,15 +39,15 @@ pub fn sha256_hex(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Whether the header of a JSON web token may be read. That happens before anything is checked, into values whose depth serde_json does not always
-/// limit: a long one can overflow the stack.
+/// Whether a JWT's header is short enough to parse. It is parsed before any signature check, into values whose depth serde_json does not
+/// always limit, so a long one could overflow the stack.
 pub fn has_short_header(token: &str) -> bool {
     token.find('.').is_some_and(|end| end <= 2048)
 }
 
-/// Whether two secrets are the same, in a time that tells nothing about where they differ.
-pub fn same_secret(left: &str, right: &str) -> bool {
-    // Digests have one length and cannot be steered, so comparing them leaks nothing worth having.
+/// Compares two secrets in a time that does not reveal where they differ.
+pub fn constant_time_eq(left: &str, right: &str) -> bool {
+    // Hashing first makes the lengths equal, and an attacker cannot choose the bytes of a digest.
     let (left, right) = (Sha256::digest(left.as_bytes()), Sha256::digest(right.as_bytes()));
     left.iter().zip(right.iter()).fold(0u8, |difference, (l, r)| difference | (l ^ r)) == 0
 }

@@ -1,4 +1,4 @@
-//! Keys and certificates in PEM, and whether two belong together.
+//! Checks that a PEM certificate and a PEM private key belong together.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use rustls::crypto::KeyProvider;
@@ -8,15 +8,16 @@ use x509_parser::prelude::FromDer;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
 use crate::inspect::parse;
-use crate::provider::Keys;
+use crate::provider::KeyLoader;
 
 pub(crate) const CERTIFICATE: &str = "CERTIFICATE";
 pub(crate) const MALFORMED: &str = "x509: malformed certificate";
-/// The first byte of everything that a key can be in.
+/// The ASN.1 tag with which every private key format starts.
 const SEQUENCE: u8 = 0x30;
 
-/// What is wrong with a certificate and its key, both in PEM, in the words of Go's `crypto/tls`, which people search for; `None`: they serve. A key of a
-/// sort that is not known here is not spoken of.
+/// Why a certificate and key (both PEM) are not a valid pair, in the words of Go's `crypto/tls`. `None` if they are, or if the key's type
+/// is not supported here.
+// RENAME: key_pair_error
 pub fn pair_complaint(certificate: &[u8], key: &[u8]) -> Option<String> {
     let (certificate, key) = (blocks(certificate), blocks(key));
     let Some(leaf) = certificate.iter().find(|block| block.label == CERTIFICATE) else {
@@ -26,7 +27,7 @@ pub fn pair_complaint(certificate: &[u8], key: &[u8]) -> Option<String> {
     let Ok(leaf) = parse(&leaf.contents) else { return Some(MALFORMED.to_owned()) };
     let private = PrivateKeyDer::try_from(key.contents.as_slice()).ok().filter(|_| key.contents.first() == Some(&SEQUENCE));
     let Some(private) = private else { return Some("tls: failed to parse private key".to_owned()) };
-    let private = Keys.load_private_key(private.clone_key()).ok()?;
+    let private = KeyLoader.load_private_key(private.clone_key()).ok()?;
     let public = private.public_key()?;
     let (_, public) = SubjectPublicKeyInfo::from_der(&public).ok()?;
     let wanted = leaf.public_key();
@@ -39,7 +40,7 @@ pub fn pair_complaint(certificate: &[u8], key: &[u8]) -> Option<String> {
     }
 }
 
-/// The first key in a PEM document, private or public, alone and in the strict form of RFC 7468. A certificate stands for its public key.
+/// The first private or public key in a PEM document, re-encoded in the strict form of RFC 7468. A certificate yields its public key.
 pub fn first_key(pem: &[u8]) -> Option<String> {
     let block = blocks(pem).into_iter().find(|block| block.label == CERTIFICATE || block.label.ends_with(" KEY"))?;
     let (label, text) = match block.label.as_str() {
@@ -54,7 +55,7 @@ pub(crate) fn blocks(pem: &[u8]) -> Vec<Pem> {
     Pem::iter_from_buffer(pem).flatten().collect()
 }
 
-/// What the blocks say they hold.
+/// The labels of the blocks, such as `CERTIFICATE`.
 fn labels(blocks: &[Pem]) -> Vec<&str> {
     blocks.iter().map(|block| block.label.as_str()).collect()
 }
@@ -90,20 +91,19 @@ fn no_key(labels: &[&str]) -> String {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519};
 
     #[test]
-    fn a_pair_that_is_none_is_told_of() {
-        let made = |algorithm| {
+    fn an_invalid_pair_gets_gos_error_text() {
+        let generate = |algorithm| {
             let key = KeyPair::generate_for(algorithm).unwrap();
             let certificate = CertificateParams::new(vec!["a.test".to_owned()]).unwrap().self_signed(&key).unwrap();
             (certificate.pem(), key.serialize_pem())
         };
-        let (certificate, key) = made(&PKCS_ECDSA_P256_SHA256);
-        let (edwards, edwards_key) = made(&PKCS_ED25519);
-        let other = made(&PKCS_ECDSA_P256_SHA256).1;
+        let (certificate, key) = generate(&PKCS_ECDSA_P256_SHA256);
+        let (edwards, edwards_key) = generate(&PKCS_ED25519);
+        let other = generate(&PKCS_ECDSA_P256_SHA256).1;
         let broken = |label: &str| format!("-----BEGIN {label}-----\nYQ==\n-----END {label}-----\n");
         let (no_certificate, no_key) = (broken("CERTIFICATE"), broken("EC PRIVATE KEY"));
         for (first, second, expected) in [

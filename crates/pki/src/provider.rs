@@ -1,7 +1,7 @@
-//! The cryptography of all handshakes: ring's, and beside it the ECDSA that Go has and ring has not.
+//! The rustls crypto provider: ring, plus the ECDSA variants that Go supports and ring does not.
 //!
-//! That is the curve P-521, on which etcd makes the keys of `--auto-tls`, and SHA-512 with any curve, which `openssl ca` and cfssl sign with when
-//! they are asked for something strong. RustCrypto does the arithmetic.
+//! These are the curve P-521, which etcd uses for the keys of `--auto-tls`, and SHA-512 with any curve, which `openssl ca` and cfssl can be
+//! configured to sign with. RustCrypto implements them.
 
 use std::sync::{Arc, LazyLock};
 
@@ -18,20 +18,20 @@ use sha2::{Digest, Sha256, Sha384, Sha512};
 
 type Algorithm = &'static dyn SignatureVerificationAlgorithm;
 
-/// What settings of TLS are to be made with.
+/// The provider for all TLS configurations.
 pub fn provider() -> CryptoProvider {
-    CryptoProvider { signature_verification_algorithms: algorithms(), key_provider: &Keys, ..rings() }
+    CryptoProvider { signature_verification_algorithms: algorithms(), key_provider: &KeyLoader, ..ring_provider() }
 }
 
-#[expect(deprecated, reason = "it has no post-quantum key exchange: decision 50")]
-fn rings() -> CryptoProvider {
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but aws-lc-rs would add a large C library")]
+fn ring_provider() -> CryptoProvider {
     ring::default_provider()
 }
 
-/// The signatures that can be checked.
+/// The supported signature algorithms.
 pub(crate) fn algorithms() -> WebPkiSupportedAlgorithms {
-    /// In TLS 1.3 a scheme stands for the first of its algorithms. In 1.2 it does not name the curve, and stands for all.
-    const MORE: [(SignatureScheme, &[Algorithm]); 3] = [
+    /// In TLS 1.3 a scheme means only the first of its algorithms. In TLS 1.2 it does not fix the curve, so it means all of them.
+    const EXTRA: [(SignatureScheme, &[Algorithm]); 3] = [
         (SignatureScheme::ECDSA_NISTP256_SHA256, &[&Ecdsa(Curve::P521, Hash::Sha256)]),
         (SignatureScheme::ECDSA_NISTP384_SHA384, &[&Ecdsa(Curve::P521, Hash::Sha384)]),
         (
@@ -40,15 +40,15 @@ pub(crate) fn algorithms() -> WebPkiSupportedAlgorithms {
         ),
     ];
     static ALL: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
-        let usual = rings().signature_verification_algorithms;
-        let mut mapping = usual.mapping.to_vec();
-        for (scheme, more) in MORE {
+        let from_ring = ring_provider().signature_verification_algorithms;
+        let mut mapping = from_ring.mapping.to_vec();
+        for (scheme, extra) in EXTRA {
             match mapping.iter_mut().find(|(known, _)| *known == scheme) {
-                Some((_, meant)) => *meant = [*meant, more].concat().leak(),
-                None => mapping.push((scheme, more)),
+                Some((_, algorithms)) => *algorithms = [*algorithms, extra].concat().leak(),
+                None => mapping.push((scheme, extra)),
             }
         }
-        let all: Vec<_> = usual.all.iter().chain(MORE.iter().flat_map(|(_, more)| *more)).copied().collect();
+        let all: Vec<_> = from_ring.all.iter().chain(EXTRA.iter().flat_map(|(_, extra)| *extra)).copied().collect();
         WebPkiSupportedAlgorithms { all: all.leak(), mapping: mapping.leak() }
     });
     *ALL
@@ -86,7 +86,7 @@ impl Ecdsa {
                 p384::ecdsa::VerifyingKey::from_sec1_bytes(key)?.verify_prehash(&digest, &p384::ecdsa::Signature::from_der(signature)?)
             }
             Curve::P521 => {
-                // The library wants half the curve's bits at least, and SHA-256 has fewer. With zeros before it a digest is the same number.
+                // p521 requires a digest of at least half the curve's size, and SHA-256 is shorter. Leading zeros do not change its value.
                 let digest = [vec![0; Sha512::output_size() - digest.len()], digest].concat();
                 p521::ecdsa::VerifyingKey::from_sec1_bytes(key)?.verify_prehash(&digest, &p521::ecdsa::Signature::from_der(signature)?)
             }
@@ -116,23 +116,23 @@ impl SignatureVerificationAlgorithm for Ecdsa {
     }
 }
 
-/// Reads private keys.
+/// Loads private keys, including those on P-521.
 #[derive(Debug)]
-pub(crate) struct Keys;
+pub(crate) struct KeyLoader;
 
-impl KeyProvider for Keys {
+impl KeyProvider for KeyLoader {
     fn load_private_key(&self, der: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, rustls::Error> {
-        ring::sign::any_supported_type(&der).or_else(|unknown| Ok(Arc::new(KeyOfP521::read(der.secret_der()).ok_or(unknown)?) as _))
+        ring::sign::any_supported_type(&der).or_else(|unknown| Ok(Arc::new(P521SigningKey::read(der.secret_der()).ok_or(unknown)?) as _))
     }
 }
 
 #[derive(Clone)]
-struct KeyOfP521 {
+struct P521SigningKey {
     private: p521::ecdsa::SigningKey,
     public: SubjectPublicKeyInfoDer<'static>,
 }
 
-impl KeyOfP521 {
+impl P521SigningKey {
     fn read(der: &[u8]) -> Option<Self> {
         let key = p521::SecretKey::from_pkcs8_der(der).ok().or_else(|| p521::SecretKey::from_sec1_der(der).ok())?;
         let public = key.public_key().to_public_key_der().ok()?.into_vec().into();
@@ -140,13 +140,13 @@ impl KeyOfP521 {
     }
 }
 
-impl std::fmt::Debug for KeyOfP521 {
+impl std::fmt::Debug for P521SigningKey {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.debug_struct("KeyOfP521").finish_non_exhaustive()
     }
 }
 
-impl SigningKey for KeyOfP521 {
+impl SigningKey for P521SigningKey {
     fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
         offered.contains(&self.scheme()).then(|| Box::new(self.clone()) as _)
     }
@@ -160,7 +160,7 @@ impl SigningKey for KeyOfP521 {
     }
 }
 
-impl Signer for KeyOfP521 {
+impl Signer for P521SigningKey {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rustls::Error> {
         let signature: p521::ecdsa::Signature =
             self.private.try_sign(message).map_err(|error| rustls::Error::General(error.to_string()))?;

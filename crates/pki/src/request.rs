@@ -1,4 +1,4 @@
-//! Requests for certificates (PKCS #10), and what signers answer. Complaints are in the words of Go and Kubernetes, which people search for.
+//! Validation of certificate signing requests (PKCS #10) and of issued certificates. The error texts are those of Go and Kubernetes.
 
 use x509_parser::error::X509Error;
 use x509_parser::oid_registry::{OID_X509_COMMON_NAME, OID_X509_ORGANIZATION_NAME, Oid};
@@ -9,17 +9,17 @@ use x509_parser::public_key::PublicKey;
 use crate::inspect::parse;
 use crate::pair::{CERTIFICATE, MALFORMED, blocks};
 
-/// Bits of the RSA keys whose signatures ring checks.
+/// The RSA key sizes whose signatures ring can verify.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 
 const LABEL: &str = "CERTIFICATE REQUEST";
 
-/// The first block of a PEM document, which says that it is a request. Each question fails with a complaint if it is none.
+/// A PEM block labelled as a signing request. It is parsed on each method call, which fails if the content is invalid.
 pub struct SigningRequest(Pem);
 
 impl SigningRequest {
-    /// Finds the block. Readers of PEM differ in which faulty blocks they skip: among several requests, a signer might find another than
-    /// the one that was judged here, so there must be no second.
+    /// Takes the first PEM block, and refuses a second request. PEM parsers differ in which invalid blocks they skip, so a signer might
+    /// otherwise sign a different request than the one validated here.
     pub fn read(pem: &[u8]) -> Result<Self, String> {
         if String::from_utf8_lossy(pem).matches(&format!("-----BEGIN {LABEL}")).count() > 1 {
             return Err(format!("must contain only one {LABEL} PEM block"));
@@ -33,15 +33,15 @@ impl SigningRequest {
         self.in_subject(&OID_X509_COMMON_NAME)
     }
 
-    /// All its organizations.
+    /// All organizations of the subject.
     pub fn organizations(&self) -> Result<Vec<String>, String> {
         self.in_subject(&OID_X509_ORGANIZATION_NAME)
     }
 
-    /// Fails unless its own key has signed it. Keys and algorithms that are not known here pass, such as P-521: who signs has to look again.
+    /// Verifies the self-signature. Unsupported keys and algorithms, such as P-521, pass, so the signer must verify it again.
     pub fn check_signature(&self) -> Result<(), String> {
         let request = self.parsed()?;
-        let complaint = match request.certification_request_info.subject_pki.parsed() {
+        let message = match request.certification_request_info.subject_pki.parsed() {
             Ok(PublicKey::RSA(key)) if !RSA_BITS.contains(&key.key_size()) => return Ok(()),
             Ok(PublicKey::RSA(_)) => "crypto/rsa: verification error",
             Ok(PublicKey::EC(_)) => "x509: ECDSA verification failure",
@@ -49,7 +49,7 @@ impl SigningRequest {
         };
         match request.verify_signature() {
             Ok(()) | Err(X509Error::SignatureUnsupportedAlgorithm) => Ok(()),
-            Err(_) => Err(complaint.to_owned()),
+            Err(_) => Err(message.to_owned()),
         }
     }
 
@@ -59,13 +59,13 @@ impl SigningRequest {
 
     fn in_subject(&self, part: &Oid<'_>) -> Result<Vec<String>, String> {
         let request = self.parsed()?;
-        // Others may read what this cannot, and find superusers in it.
+        // An unreadable name is an error, because another parser might read it as a privileged group.
         let names = request.certification_request_info.subject.iter_by_oid(part);
         names.map(|name| name.as_str().map(str::to_owned).map_err(|error| error.to_string())).collect()
     }
 }
 
-/// Fails unless a PEM document has certificates, and no other blocks. Text around them does no harm.
+/// Fails unless a PEM document has certificates and no other blocks. Text between the blocks is allowed.
 pub fn check_issued(pem: &[u8]) -> Result<(), String> {
     let blocks = blocks(pem);
     if blocks.is_empty() {
@@ -79,12 +79,11 @@ pub fn check_issued(pem: &[u8]) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519};
 
     #[test]
-    fn no_request_hides_beside_another() {
+    fn a_second_request_is_refused() {
         let plain = CertificateParams::default().serialize_request(&crate::authority::key_pair().unwrap()).unwrap().pem().unwrap();
         let only_go_reads = plain.replacen("-----\n", "-----\nComment: a\n\n", 1);
         let only_go_skips = plain.replace("END CERTIFICATE REQUEST", "END OTHER");
@@ -97,8 +96,8 @@ mod tests {
     #[test]
     fn a_request_that_was_changed_after_it_was_signed_is_refused() {
         for (algorithm, name) in [(&PKCS_ECDSA_P256_SHA256, "ECDSA"), (&PKCS_ED25519, "Ed25519")] {
-            let made = CertificateParams::default().serialize_request(&KeyPair::generate_for(algorithm).unwrap()).unwrap();
-            let mut request = SigningRequest::read(made.pem().unwrap().as_bytes()).unwrap();
+            let generated = CertificateParams::default().serialize_request(&KeyPair::generate_for(algorithm).unwrap()).unwrap();
+            let mut request = SigningRequest::read(generated.pem().unwrap().as_bytes()).unwrap();
             assert_eq!(request.check_signature(), Ok(()));
             let own = request.common_names().unwrap().remove(0);
             let at = request.0.contents.windows(own.len()).position(|bytes| bytes == own.as_bytes()).unwrap();

@@ -1,5 +1,4 @@
-//! Service account tokens: signed statements by which a pod proves whose it is, and the key set by which others
-//! (any OIDC client) can check them.
+//! Signs and verifies service account tokens (JWTs), and publishes the key set with which OIDC clients verify them.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -12,7 +11,7 @@ use sha2::{Digest, Sha256};
 use crate::Error;
 use crate::authority::key_pair;
 
-/// How far the clocks of issuer and checker may be apart: a token may seem to come from this many seconds ahead.
+/// The allowed clock skew: a token is accepted this long before its `nbf`.
 const LEEWAY_SECONDS: i64 = 60;
 
 /// Name and uid of an object.
@@ -25,7 +24,7 @@ pub struct Reference {
     pub uid: String,
 }
 
-/// What the claim `kubernetes.io` says: the service account, and what the token dies with.
+/// The claim `kubernetes.io`: the service account, and the objects to which the token is bound.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KubernetesClaims {
     /// Namespace of the service account, and of pod and secret.
@@ -33,7 +32,7 @@ pub struct KubernetesClaims {
     /// The node the pod runs on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<Reference>,
-    /// The pod that the token was made for.
+    /// The pod that the token is bound to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<Reference>,
     /// The secret that the token is bound to.
@@ -41,7 +40,7 @@ pub struct KubernetesClaims {
     pub secret: Option<Reference>,
     /// The service account.
     pub serviceaccount: Reference,
-    /// From this time on (Unix seconds) use of the token is worth a warning.
+    /// From this time (Unix seconds) on, use of the token causes a warning.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warnafter: Option<i64>,
 }
@@ -49,21 +48,21 @@ pub struct KubernetesClaims {
 /// All claims of a service account token. Times are Unix seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claims {
-    /// For whom the token is meant.
+    /// The audiences.
     pub aud: Vec<String>,
-    /// Not good any more from here on.
+    /// Expiry time.
     pub exp: i64,
     /// Issued at.
     pub iat: i64,
-    /// Who issued it.
+    /// The issuer.
     pub iss: String,
     /// The token's own id.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub jti: String,
-    /// What Kubernetes adds.
+    /// The claims of Kubernetes.
     #[serde(rename = "kubernetes.io")]
     pub kubernetes: KubernetesClaims,
-    /// Not good before.
+    /// Not valid before.
     pub nbf: i64,
     /// `system:serviceaccount:NAMESPACE:NAME`
     pub sub: String,
@@ -72,29 +71,29 @@ pub struct Claims {
 /// Why a token is not accepted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// Not a token of this kind, or from another issuer: another way of authenticating may take it.
+    /// Not a service account token, or from another issuer. Another authenticator may accept it.
     #[error("not a service account token of this cluster")]
     NotOurs,
-    /// Signature or form are wrong.
+    /// The signature or the format is invalid.
     #[error("invalid service account token: {0}")]
     Invalid(String),
-    /// Its time has passed.
+    /// It has expired.
     #[error("service account token has expired")]
     Expired,
-    /// Its time has not come.
+    /// Its `nbf` is in the future.
     #[error("service account token is not valid yet")]
-    NotYet,
-    /// Meant for somebody else.
+    NotYetValid,
+    /// None of its audiences is accepted here.
     #[error("token audiences {} is invalid for the target audiences {}", quoted(.found), quoted(.expected))]
     Audience {
         /// In the token.
         found: Vec<String>,
-        /// Wanted here.
+        /// Accepted here.
         expected: Vec<String>,
     },
 }
 
-/// Texts as Go shows a list of them.
+/// Formats a list like Go's `%q`.
 fn quoted(texts: &[String]) -> String {
     format!("[{}]", texts.iter().map(|text| format!("{text:?}")).collect::<Vec<_>>().join(" "))
 }
@@ -113,12 +112,12 @@ impl std::fmt::Debug for ServiceAccountKey {
 }
 
 impl ServiceAccountKey {
-    /// Makes a new key.
+    /// Generates a new key.
     pub fn create() -> Result<Self, Error> {
-        Self::from_pair(key_pair().map_err(|error| Error::make("service account key", error))?)
+        Self::from_pair(key_pair().map_err(|error| Error::create("service account key", error))?)
     }
 
-    /// Takes up a key from the PEM that [`Self::private_pem`] gave.
+    /// Loads a key from the output of [`Self::private_pem`].
     pub fn from_pem(private_pem: &str) -> Result<Self, Error> {
         let pair = KeyPair::from_pem(private_pem).map_err(|error| Error::read("service account key", error))?;
         if pair.algorithm() != &rcgen::PKCS_ECDSA_P256_SHA256 {
@@ -143,20 +142,20 @@ impl ServiceAccountKey {
         self.pair.public_key_pem()
     }
 
-    /// How the header of a token names this key.
+    /// The key id (`kid`) in the header of its tokens.
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// Signs `claims`: the token.
+    /// Returns a signed token with `claims`.
     pub fn sign(&self, claims: &Claims) -> Result<String, Error> {
         let mut header = Header::new(Algorithm::ES256);
         header.typ = None;
         header.kid = Some(self.id.clone());
-        jsonwebtoken::encode(&header, claims, &self.signer).map_err(|error| Error::make("service account token", error))
+        jsonwebtoken::encode(&header, claims, &self.signer).map_err(|error| Error::create("service account token", error))
     }
 
-    /// Checks tokens that this key signed.
+    /// A verifier for the tokens of this key.
     pub fn verifier(&self, issuers: Vec<String>) -> Verifier {
         Verifier { keys: vec![VerifyingKey::new(self.pair.public_key_raw(), self.id.clone())], issuers }
     }
@@ -185,7 +184,7 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// Accepts another key (public PEM) too, as while keys are being exchanged.
+    /// Also accepts the tokens of another public key (PEM), as during a key rotation.
     pub fn add_public_pem(&mut self, public_pem: &str) -> Result<(), Error> {
         let (raw, id) = public_key_from_pem(public_pem)?;
         self.keys.push(VerifyingKey::new(&raw, id));
@@ -208,7 +207,7 @@ impl Verifier {
             return Err(TokenError::Expired);
         }
         if now + LEEWAY_SECONDS < claims.nbf {
-            return Err(TokenError::NotYet);
+            return Err(TokenError::NotYetValid);
         }
         if !claims.aud.iter().any(|audience| audiences.contains(audience)) {
             return Err(TokenError::Audience { found: claims.aud, expected: audiences.to_vec() });
@@ -220,7 +219,7 @@ impl Verifier {
     fn check_signature(&self, token: &str, id: Option<&str>) -> Result<Claims, TokenError> {
         let mut validation = Validation::new(Algorithm::ES256);
         validation.required_spec_claims.clear();
-        // Times and audience are checked by the caller, against a clock that is handed in.
+        // The caller checks the times and the audience, with the time that it was given.
         validation.validate_exp = false;
         validation.validate_aud = false;
         let mut last = TokenError::Invalid("signed by a key that is not known".to_owned());
@@ -270,7 +269,7 @@ pub fn public_key_from_pem(public_pem: &str) -> Result<(Vec<u8>, String), Error>
     Ok((info.der_bytes().to_vec(), key_id(&info.subject_public_key_info())))
 }
 
-/// Who a token says it is from, before anything of it has been checked.
+/// The `iss` claim of a token whose signature has not been verified.
 fn unverified_issuer(token: &str) -> Option<String> {
     #[derive(Deserialize)]
     struct Issuer {

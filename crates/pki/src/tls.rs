@@ -1,4 +1,4 @@
-//! TLS settings made from PEM: who one is, whom one trusts, who must show a certificate.
+//! Builds rustls configurations: the own certificate, the trusted CAs, and whether clients need a certificate.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -12,21 +12,21 @@ use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme, SupportedCipherSuite, SupportedProtocolVersion};
 
 use crate::inspect::certificates;
-use crate::verify::{Allowed, Authorities, Revoked, Strict};
+use crate::verify::{Allowed, Authorities, PeerVerifier, Revoked};
 use crate::{Error, Identity, provider};
 
-/// What a server asks of its clients.
+/// Whether a server requires client certificates.
 #[derive(Clone, Debug)]
 pub enum ClientAuth {
-    /// No certificate is asked for.
+    /// No certificate is requested.
     None,
-    /// A certificate is asked for; one that is shown must come from these authorities.
+    /// A certificate is optional, but must come from these CAs.
     Optional(Arc<Authorities>),
-    /// Nobody enters without a certificate from these authorities.
+    /// A certificate from these CAs is required.
     Required(Arc<Authorities>),
 }
 
-/// An identity that can be exchanged while connections are open: new handshakes show the new one.
+/// A certificate and key that can be replaced at runtime. New handshakes use the new ones.
 #[derive(Debug)]
 pub struct RotatingIdentity(RwLock<Arc<CertifiedKey>>);
 
@@ -36,7 +36,7 @@ impl RotatingIdentity {
         Ok(Arc::new(Self(RwLock::new(certified_key(identity)?))))
     }
 
-    /// From now on, show `identity`.
+    /// Uses `identity` for new handshakes.
     pub fn replace(&self, identity: &Identity) -> Result<(), Error> {
         let key = certified_key(identity)?;
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = key;
@@ -64,46 +64,46 @@ impl ResolvesClientCert for RotatingIdentity {
     }
 }
 
-/// What handshakes are made of, and who gets through them. By default all that is safe, and everybody for whom the authority has signed.
+/// TLS versions, cipher suites and restrictions on the peer. The default allows all safe suites, and any certificate from a trusted CA.
 #[derive(Clone, Debug)]
-pub struct Handshake {
+pub struct TlsPolicy {
     /// Versions of the protocol: TLS 1.2, 1.3 or both.
     pub versions: Vec<&'static SupportedProtocolVersion>,
     /// Cipher suites of these versions, best first.
     pub suites: Vec<SupportedCipherSuite>,
-    /// Whose certificates are taken, of those that are shown.
+    /// Which certificates from a trusted CA are accepted.
     pub allowed: Allowed,
-    /// Certificates that are not taken any more.
+    /// Certificates that are refused although a trusted CA issued them.
     pub revoked: Option<Arc<Revoked>>,
 }
 
-impl Default for Handshake {
+impl Default for TlsPolicy {
     fn default() -> Self {
         let mut suites = rustls::crypto::ring::DEFAULT_CIPHER_SUITES.to_vec();
-        // As Go chooses: it is as strong as the keys that are agreed on, and encrypting is much of what a list or a watch costs.
+        // Prefer AES-128, as Go does. It is as strong as the key exchange, and encryption is much of the cost of a list or a watch.
         suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
-        Self { versions: rustls::DEFAULT_VERSIONS.to_vec(), suites, allowed: Allowed::Everybody, revoked: None }
+        Self { versions: rustls::DEFAULT_VERSIONS.to_vec(), suites, allowed: Allowed::Any, revoked: None }
     }
 }
 
-impl Handshake {
+impl TlsPolicy {
     /// A server's settings. `protocols` are offered by ALPN, best first: `&["h2", "http/1.1"]`.
     pub fn server_config(&self, identity: Arc<RotatingIdentity>, clients: &ClientAuth, protocols: &[&str]) -> Result<ServerConfig, Error> {
         let mut config = ServerConfig::builder_with_provider(self.provider())
             .with_protocol_versions(&self.versions)
-            .map_err(|error| Error::make("TLS server settings", error))?
+            .map_err(|error| Error::create("TLS server settings", error))?
             .with_client_cert_verifier(self.client_verifier(clients))
             .with_cert_resolver(identity);
         config.alpn_protocols = alpn(protocols);
         config.ignore_client_order = true;
         if !matches!(clients, ClientAuth::None) {
-            // Whoever takes up an earlier session shows no certificate again: one that has expired or was taken back since would still count.
+            // A resumed session skips the certificate check, so an expired or revoked certificate would still be accepted.
             config.session_storage = Arc::new(NoServerSessionStorage {});
         }
         Ok(config)
     }
 
-    /// A client's settings: it trusts `authorities`, and shows `identity` when asked for a certificate.
+    /// A client's settings: it trusts `authorities`, and presents `identity` when asked for a certificate.
     pub fn client_config(
         &self,
         authorities: Arc<Authorities>,
@@ -112,15 +112,15 @@ impl Handshake {
     ) -> Result<ClientConfig, Error> {
         let builder = ClientConfig::builder_with_provider(self.provider())
             .with_protocol_versions(&self.versions)
-            .map_err(|error| Error::make("TLS client settings", error))?
+            .map_err(|error| Error::create("TLS client settings", error))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(self.strict(authorities)));
+            .with_custom_certificate_verifier(Arc::new(self.verifier(authorities)));
         let mut config = match identity {
             Some(identity) => builder.with_client_cert_resolver(identity),
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols = alpn(protocols);
-        // A server shows no certificate to who takes up an earlier session: one that was taken back since, or whose authority was, would still count.
+        // A resumed session skips the certificate check, so a revoked server or a removed CA would still be accepted.
         config.resumption = Resumption::disabled();
         Ok(config)
     }
@@ -128,13 +128,13 @@ impl Handshake {
     fn client_verifier(&self, clients: &ClientAuth) -> Arc<dyn ClientCertVerifier> {
         match clients {
             ClientAuth::None => WebPkiClientVerifier::no_client_auth(),
-            ClientAuth::Optional(authorities) => Arc::new(Strict { is_optional: true, ..self.strict(authorities.clone()) }),
-            ClientAuth::Required(authorities) => Arc::new(self.strict(authorities.clone())),
+            ClientAuth::Optional(authorities) => Arc::new(PeerVerifier { is_optional: true, ..self.verifier(authorities.clone()) }),
+            ClientAuth::Required(authorities) => Arc::new(self.verifier(authorities.clone())),
         }
     }
 
-    fn strict(&self, authorities: Arc<Authorities>) -> Strict {
-        Strict { authorities, is_optional: false, allowed: self.allowed.clone(), revoked: self.revoked.clone() }
+    fn verifier(&self, authorities: Arc<Authorities>) -> PeerVerifier {
+        PeerVerifier { authorities, is_optional: false, allowed: self.allowed.clone(), revoked: self.revoked.clone() }
     }
 
     fn provider(&self) -> Arc<CryptoProvider> {
@@ -142,14 +142,14 @@ impl Handshake {
     }
 }
 
-/// What [`Handshake::server_config`] gives by default.
+/// [`TlsPolicy::server_config`] with the default policy.
 pub fn server_config(identity: Arc<RotatingIdentity>, clients: &ClientAuth, protocols: &[&str]) -> Result<ServerConfig, Error> {
-    Handshake::default().server_config(identity, clients, protocols)
+    TlsPolicy::default().server_config(identity, clients, protocols)
 }
 
-/// What [`Handshake::client_config`] gives by default, for authorities that stay: so it may take up earlier sessions.
+/// [`TlsPolicy::client_config`] with the default policy. Its CAs never change, so session resumption is enabled.
 pub fn client_config(authority_pem: &str, identity: Option<Arc<RotatingIdentity>>, protocols: &[&str]) -> Result<ClientConfig, Error> {
-    let mut config = Handshake::default().client_config(Authorities::new(authority_pem)?, identity, protocols)?;
+    let mut config = TlsPolicy::default().client_config(Authorities::new(authority_pem)?, identity, protocols)?;
     config.resumption = Resumption::default();
     Ok(config)
 }

@@ -1,4 +1,4 @@
-//! TLS with whoever answers: any certificate will do.
+//! A TLS client configuration that does not verify the server.
 
 use std::sync::Arc;
 
@@ -8,27 +8,26 @@ use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 
 use crate::{Error, provider};
 
-/// The settings of a client that trusts any server, and shows it no certificate.
+/// The settings of a client that accepts any server certificate, and presents none.
 ///
-/// Anybody on the way can read such a connection and answer in the server's place. So it is right only
-/// - where upstream does not look either, as those who answer sign for themselves: HTTPS probes and hooks, proxies to pods and Services, kubelets
-///   whose authority nobody has named;
-/// - where a person has asked for it, as with kubectl's `--insecure-skip-tls-verify`;
-/// - where the answer proves itself: a joining node asks for the authority, and knows its hash from the token.
+/// Anyone on the network path can read such a connection and impersonate the server. Use it only:
+/// - where Kubernetes does not verify either: HTTPS probes and hooks, proxying to pods and Services, kubelets without a configured CA;
+/// - where the user asked for it, as with kubectl's `--insecure-skip-tls-verify`;
+/// - where the response is verified in another way: a joining node checks the CA certificate against the hash in its token.
 ///
-/// Never send a secret over it that is not meant for whoever may answer.
+/// Never send a secret over it.
 pub fn unverified_client_config() -> Result<ClientConfig, Error> {
     let builder = ClientConfig::builder_with_provider(Arc::new(provider()))
         .with_safe_default_protocol_versions()
-        .map_err(|error| Error::make("TLS client settings", error))?;
-    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(Anybody)).with_no_client_auth())
+        .map_err(|error| Error::create("TLS client settings", error))?;
+    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate)).with_no_client_auth())
 }
 
-/// Takes every certificate. A signature by a key that anybody may have made proves nothing, and is not looked at either.
+/// Accepts every certificate. Handshake signatures are not checked either, since a signature by an untrusted key proves nothing.
 #[derive(Debug)]
-struct Anybody;
+struct AcceptAnyCertificate;
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -72,8 +71,8 @@ mod tests {
     use rustls::sign::{CertifiedKey, SingleCertAndKey};
     use rustls::{ClientConnection, Connection, ServerConfig, ServerConnection};
 
-    /// Hands over what one side has to say.
-    fn tell(from: &mut Connection, to: &mut Connection) {
+    /// Delivers the pending TLS records of one side to the other.
+    fn transfer(from: &mut Connection, to: &mut Connection) {
         let mut wire = Vec::new();
         while from.wants_write() {
             from.write_tls(&mut wire).unwrap();
@@ -83,18 +82,18 @@ mod tests {
     }
 
     #[test]
-    fn a_server_may_show_what_it_likes() {
+    fn any_server_certificate_is_accepted() {
         let (key, _) = crate::new_key().unwrap();
         let key = any_supported_type(&PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap()).unwrap();
-        let shown = CertifiedKey::new(vec![CertificateDer::from(b"not even a certificate".to_vec())], key);
+        let certified = CertifiedKey::new(vec![CertificateDer::from(b"not even a certificate".to_vec())], key);
         let server = ServerConfig::builder_with_provider(Arc::new(provider())).with_safe_default_protocol_versions().unwrap();
-        let server = server.with_no_client_auth().with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
+        let server = server.with_no_client_auth().with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
         let mut server = Connection::from(ServerConnection::new(Arc::new(server)).unwrap());
         let client = Arc::new(unverified_client_config().unwrap());
         let mut client = Connection::from(ClientConnection::new(client, ServerName::try_from("10.0.0.1").unwrap()).unwrap());
-        tell(&mut client, &mut server);
-        tell(&mut server, &mut client);
-        tell(&mut client, &mut server);
+        transfer(&mut client, &mut server);
+        transfer(&mut server, &mut client);
+        transfer(&mut client, &mut server);
         assert!(!client.is_handshaking() && !server.is_handshaking());
     }
 }

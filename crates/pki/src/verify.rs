@@ -1,4 +1,4 @@
-//! Who gets through: for whom the right authority has signed, and who of those.
+//! Verifies a peer's certificate: its chain, revocation lists, and restrictions on its names.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -18,21 +18,21 @@ use x509_parser::prelude::X509Certificate;
 use crate::Error;
 use crate::inspect::{certificates, parse};
 use crate::provider::{algorithms, provider};
-use crate::trusted::{Key, Role, Trusted};
+use crate::trust_anchors::{RawPublicKey, Role, TrustAnchors};
 
-const LIST: &str = "certificate revocation list";
+const CRL: &str = "certificate revocation list";
 
-/// The authorities that are trusted. They can be exchanged while connections are open: new handshakes go by the new ones.
+/// The trusted CAs. They can be replaced at runtime; new handshakes use the new ones.
 #[derive(Debug)]
 pub struct Authorities(RwLock<Arc<Bundle>>);
 
 impl Authorities {
-    /// Starts with those in `pem`, of which there must be one at least.
+    /// Trusts the certificates in `pem`, which must have at least one.
     pub fn new(pem: &str) -> Result<Arc<Self>, Error> {
         Ok(Arc::new(Self(RwLock::new(Bundle::of(pem)?))))
     }
 
-    /// From now on, those in `pem` count, and no others.
+    /// Trusts only the certificates in `pem` from now on.
     pub fn replace(&self, pem: &str) -> Result<(), Error> {
         let bundle = Bundle::of(pem)?;
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = bundle;
@@ -44,61 +44,61 @@ impl Authorities {
     }
 }
 
-/// The authorities of one time.
+/// One version of the trusted CAs.
 #[derive(Debug)]
 struct Bundle {
-    of_clients: Arc<dyn ClientCertVerifier>,
-    of_servers: Arc<WebPkiServerVerifier>,
-    /// For the certificates that those two cannot judge.
-    trusted: Trusted,
-    /// Once a client has been told them. These few bytes are never given back: rustls borrows them for longer than a bundle may last.
+    for_clients: Arc<dyn ClientCertVerifier>,
+    for_servers: Arc<WebPkiServerVerifier>,
+    /// For the certificates that webpki refuses and Go accepts.
+    trusted: TrustAnchors,
+    /// The CA names that are sent to clients. Leaked on first use, because rustls borrows them for longer than a bundle may live.
     names: OnceLock<&'static [DistinguishedName]>,
 }
 
 impl Bundle {
     fn of(pem: &str) -> Result<Arc<Self>, Error> {
-        let (trusted, provider) = (Trusted::new(certificates(pem, "certificate authorities")?), Arc::new(provider()));
-        let of_clients = WebPkiClientVerifier::builder_with_provider(trusted.signers(Role::Client)?, provider.clone()).build();
-        let of_servers = WebPkiServerVerifier::builder_with_provider(trusted.signers(Role::Server)?, provider).build();
-        let failed = |error| Error::make("check of certificates", error);
+        let (trusted, provider) = (TrustAnchors::new(certificates(pem, "certificate authorities")?), Arc::new(provider()));
+        let for_clients = WebPkiClientVerifier::builder_with_provider(trusted.signers(Role::Client)?, provider.clone()).build();
+        let for_servers = WebPkiServerVerifier::builder_with_provider(trusted.signers(Role::Server)?, provider).build();
+        let failed = |error| Error::create("certificate verifier", error);
         Ok(Arc::new(Self {
-            of_clients: of_clients.map_err(failed)?,
-            of_servers: of_servers.map_err(failed)?,
+            for_clients: for_clients.map_err(failed)?,
+            for_servers: for_servers.map_err(failed)?,
             trusted,
             names: OnceLock::new(),
         }))
     }
 }
 
-/// Whose certificates are taken.
+/// Which certificates from a trusted CA are accepted.
 #[derive(Clone, Debug, Default)]
 pub enum Allowed {
-    /// Everybody's.
+    /// All of them.
     #[default]
-    Everybody,
+    Any,
     /// Those with one of these common names.
     CommonNames(Vec<String>),
-    /// Those that are good for one of these hosts, names or addresses. Common names do not count.
+    /// Those that are valid for one of these host names or addresses. The common name is not considered.
     Hosts(Vec<String>),
-    /// Those that are good for a server too, as those of peers are and those of clients are not.
+    /// Those that are also valid for server authentication, which is true of peers and not of clients.
     Servers,
 }
 
 impl Allowed {
     fn includes(&self, der: &[u8]) -> Result<bool, Error> {
         Ok(match self {
-            Self::Everybody => true,
+            Self::Any => true,
             Self::CommonNames(names) => names.contains(&crate::subject(der)?.common_name),
             Self::Hosts(hosts) => {
                 let certificate = parse(der)?;
-                hosts.iter().any(|host| is_for(&certificate, host))
+                hosts.iter().any(|host| is_valid_for_host(&certificate, host))
             }
             Self::Servers => matches!(parse(der)?.extended_key_usage(), Ok(Some(usage)) if usage.value.server_auth),
         })
     }
 }
 
-fn is_for(certificate: &X509Certificate<'_>, host: &str) -> bool {
+fn is_valid_for_host(certificate: &X509Certificate<'_>, host: &str) -> bool {
     let Ok(Some(names)) = certificate.subject_alternative_name() else { return false };
     let address = host.parse::<IpAddr>().ok();
     names.value.general_names.iter().any(|name| match (name, address) {
@@ -109,28 +109,28 @@ fn is_for(certificate: &X509Certificate<'_>, host: &str) -> bool {
     })
 }
 
-/// A name covers itself; with `*` as its first label, also all that have another one there.
+/// Whether a certificate's name matches `host`. A leading `*` matches exactly one label.
 fn covers(name: &str, host: &str) -> bool {
-    let beyond_the_first = name.strip_prefix("*.").zip(host.split_once('.'));
-    name.eq_ignore_ascii_case(host) || beyond_the_first.is_some_and(|(domain, (_, rest))| domain.eq_ignore_ascii_case(rest))
+    let domains = name.strip_prefix("*.").zip(host.split_once('.'));
+    name.eq_ignore_ascii_case(host) || domains.is_some_and(|(domain, (_, rest))| domain.eq_ignore_ascii_case(rest))
 }
 
-/// The numbers of certificates that are not taken any more: a revocation list. It can be exchanged while connections are open.
+/// The serial numbers of revoked certificates. The list can be replaced at runtime.
 ///
-/// As with etcd, who has signed the list does not matter, nor when the next one is due: it is trusted as the file is that it comes from.
+/// As in etcd, the list's signature and next update time are not checked: it is trusted because the administrator supplied the file.
 #[derive(Debug)]
 pub struct Revoked(RwLock<HashSet<Vec<u8>>>);
 
 impl Revoked {
-    /// Starts with `list`, which is DER, or PEM with any number of lists in it.
+    /// Parses `list`: one CRL in DER, or any number in PEM.
     pub fn new(list: &[u8]) -> Result<Arc<Self>, Error> {
-        Ok(Arc::new(Self(RwLock::new(numbers(list)?))))
+        Ok(Arc::new(Self(RwLock::new(serial_numbers(list)?))))
     }
 
-    /// From now on, `list` counts.
+    /// Replaces the revoked serial numbers with those in `list`.
     pub fn replace(&self, list: &[u8]) -> Result<(), Error> {
-        let numbers = numbers(list)?;
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = numbers;
+        let serial_numbers = serial_numbers(list)?;
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = serial_numbers;
         Ok(())
     }
 
@@ -140,72 +140,74 @@ impl Revoked {
     }
 }
 
-fn numbers(list: &[u8]) -> Result<HashSet<Vec<u8>>, Error> {
+fn serial_numbers(list: &[u8]) -> Result<HashSet<Vec<u8>>, Error> {
     let mut lists: Vec<CertificateRevocationListDer<'static>> =
-        CertificateRevocationListDer::pem_slice_iter(list).collect::<Result<_, _>>().map_err(|error| Error::read(LIST, error))?;
+        CertificateRevocationListDer::pem_slice_iter(list).collect::<Result<_, _>>().map_err(|error| Error::read(CRL, error))?;
     if lists.is_empty() {
         lists.push(list.to_vec().into());
     }
-    let mut numbers = HashSet::new();
+    let mut serial_numbers = HashSet::new();
     for list in &lists {
-        let (_, list) = x509_parser::parse_x509_crl(list).map_err(|error| Error::read(LIST, error))?;
-        numbers.extend(list.iter_revoked_certificates().map(|revoked| revoked.raw_serial().to_vec()));
+        let (_, list) = x509_parser::parse_x509_crl(list).map_err(|error| Error::read(CRL, error))?;
+        serial_numbers.extend(list.iter_revoked_certificates().map(|revoked| revoked.raw_serial().to_vec()));
     }
-    Ok(numbers)
+    Ok(serial_numbers)
 }
 
-/// The check of the other side's certificate.
+/// The rustls verifier for both client and server certificates.
 #[derive(Debug)]
-pub(crate) struct Strict {
+pub(crate) struct PeerVerifier {
     pub(crate) authorities: Arc<Authorities>,
-    /// A client may come without one.
+    /// Whether a client may connect without a certificate.
     pub(crate) is_optional: bool,
     pub(crate) allowed: Allowed,
     pub(crate) revoked: Option<Arc<Revoked>>,
 }
 
-impl Strict {
-    fn check(&self, shown: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
+impl PeerVerifier {
+    fn check(&self, certificate: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
         let unreadable = |_: Error| rustls::Error::from(CertificateError::BadEncoding);
         if let Some(revoked) = &self.revoked {
-            for certificate in std::iter::once(shown).chain(intermediates) {
+            for certificate in std::iter::once(certificate).chain(intermediates) {
                 if revoked.includes(certificate).map_err(unreadable)? {
                     return Err(CertificateError::Revoked.into());
                 }
             }
         }
-        if self.allowed.includes(shown).map_err(unreadable)? {
+        if self.allowed.includes(certificate).map_err(unreadable)? {
             return Ok(());
         }
-        let (name, hosts) = (crate::subject(shown).map_err(unreadable)?.common_name, crate::names(shown).unwrap_or_default());
-        let reason = format!("the certificate of {name}, for [{}], is not among those that are allowed here", hosts.join(", "));
+        let (name, hosts) = (crate::subject(certificate).map_err(unreadable)?.common_name, crate::names(certificate).unwrap_or_default());
+        let reason = format!("the certificate of {name}, for [{}], is not allowed by this listener's name restrictions", hosts.join(", "));
         Err(CertificateError::Other(OtherError(Arc::from(Box::<dyn std::error::Error + Send + Sync>::from(reason)))).into())
     }
 }
 
-impl ClientCertVerifier for Strict {
+impl ClientCertVerifier for PeerVerifier {
     fn client_auth_mandatory(&self) -> bool {
         !self.is_optional
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         let bundle = self.authorities.current();
-        bundle.names.get_or_init(|| bundle.of_clients.root_hint_subjects().to_vec().leak())
+        bundle.names.get_or_init(|| bundle.for_clients.root_hint_subjects().to_vec().leak())
     }
 
     fn verify_client_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let Bundle { of_clients, trusted, .. } = &*self.authorities.current();
-        let chained = of_clients.verify_client_cert(shown, intermediates, now);
-        let verified = match chained.and_then(|verified| trusted.still_vouch(shown, intermediates, now, Role::Client).map(|()| verified)) {
-            Err(_) if trusted.takes(shown, now, Role::Client) => ClientCertVerified::assertion(),
+        let Bundle { for_clients, trusted, .. } = &*self.authorities.current();
+        let chained = for_clients.verify_client_cert(certificate, intermediates, now);
+        let verified = match chained
+            .and_then(|verified| trusted.check_anchor_expiry(certificate, intermediates, now, Role::Client).map(|()| verified))
+        {
+            Err(_) if trusted.accepts_without_chain(certificate, now, Role::Client) => ClientCertVerified::assertion(),
             verdict => verdict?,
         };
-        self.check(shown, intermediates)?;
+        self.check(certificate, intermediates)?;
         Ok(verified)
     }
 
@@ -216,7 +218,7 @@ impl ClientCertVerifier for Strict {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         let verdict = verify_tls12_signature(message, certificate, signed, &algorithms());
-        verdict.or_else(|refusal| Key::of(certificate).ok_or(refusal)?.verify_tls12(message, signed))
+        verdict.or_else(|error| RawPublicKey::of(certificate).ok_or(error)?.verify_tls12(message, signed))
     }
 
     fn verify_tls13_signature(
@@ -226,7 +228,7 @@ impl ClientCertVerifier for Strict {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         let verdict = verify_tls13_signature(message, certificate, signed, &algorithms());
-        verdict.or_else(|refusal| Key::of(certificate).ok_or(refusal)?.verify_tls13(message, signed))
+        verdict.or_else(|error| RawPublicKey::of(certificate).ok_or(error)?.verify_tls13(message, signed))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -234,25 +236,27 @@ impl ClientCertVerifier for Strict {
     }
 }
 
-impl ServerCertVerifier for Strict {
+impl ServerCertVerifier for PeerVerifier {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let Bundle { of_servers, trusted, .. } = &*self.authorities.current();
-        let chained = of_servers.verify_server_cert(shown, intermediates, name, ocsp, now);
-        let verified = match chained.and_then(|verified| trusted.still_vouch(shown, intermediates, now, Role::Server).map(|()| verified)) {
-            Err(_) if trusted.takes(shown, now, Role::Server) => {
-                rustls::client::verify_server_name(&shown.try_into()?, name)?;
+        let Bundle { for_servers, trusted, .. } = &*self.authorities.current();
+        let chained = for_servers.verify_server_cert(certificate, intermediates, name, ocsp, now);
+        let verified = match chained
+            .and_then(|verified| trusted.check_anchor_expiry(certificate, intermediates, now, Role::Server).map(|()| verified))
+        {
+            Err(_) if trusted.accepts_without_chain(certificate, now, Role::Server) => {
+                rustls::client::verify_server_name(&certificate.try_into()?, name)?;
                 ServerCertVerified::assertion()
             }
             verdict => verdict?,
         };
-        self.check(shown, intermediates)?;
+        self.check(certificate, intermediates)?;
         Ok(verified)
     }
 

@@ -1,4 +1,4 @@
-//! Certificates as a handshake sees them, and tokens as a checker sees them.
+//! Tests of certificates in real TLS handshakes, and of service account tokens.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::path::Path;
@@ -23,7 +23,7 @@ fn trusting(pem: &str) -> Arc<Authorities> {
     Authorities::new(pem).unwrap()
 }
 
-/// Shakes hands in memory and gives the certificate that the server saw.
+/// Runs a handshake in memory, and returns the subject of the client certificate that the server saw.
 fn handshake(server: rustls::ServerConfig, client: rustls::ClientConfig, name: &str) -> Result<Option<Subject>, rustls::Error> {
     let mut server = ServerConnection::new(Arc::new(server))?;
     let mut client = ClientConnection::new(Arc::new(client), ServerName::try_from(name.to_owned()).unwrap())?;
@@ -51,7 +51,7 @@ fn server_identity(authority: &Authority) -> Arc<RotatingIdentity> {
 }
 
 #[test]
-fn mutual_tls_shows_the_server_who_the_client_is() {
+fn mutual_tls_identifies_the_client() {
     let authority = authority();
     let profile = Profile::client("system:node:w1", &["system:nodes", "extra"], YEAR);
     let client = RotatingIdentity::new(&authority.issue(&profile, SystemTime::now()).unwrap()).unwrap();
@@ -66,7 +66,7 @@ fn mutual_tls_shows_the_server_who_the_client_is() {
 }
 
 #[test]
-fn strangers_wrong_names_and_wrong_usages_are_refused() {
+fn untrusted_cas_wrong_names_and_wrong_usages_are_refused() {
     let (authority, other) = (authority(), authority());
     let required = ClientAuth::Required(trusting(authority.certificate_pem()));
     let server = |clients: &ClientAuth| server_config(server_identity(&authority), clients, &[]).unwrap();
@@ -77,16 +77,16 @@ fn strangers_wrong_names_and_wrong_usages_are_refused() {
     assert_eq!(handshake(server(&optional), anonymous(), "api.example").unwrap(), None);
 
     let distrustful = client_config(other.certificate_pem(), None, &[]).unwrap();
-    assert!(handshake(server(&ClientAuth::None), distrustful, "api.example").is_err(), "foreign server");
-    let stranger = RotatingIdentity::new(&other.issue(&Profile::client("mallory", &["system:masters"], YEAR), SystemTime::now()).unwrap());
-    let stranger = client_config(authority.certificate_pem(), Some(stranger.unwrap()), &[]).unwrap();
-    assert!(handshake(server(&optional), stranger, "api.example").is_err(), "foreign client");
+    assert!(handshake(server(&ClientAuth::None), distrustful, "api.example").is_err(), "untrusted server");
+    let untrusted = RotatingIdentity::new(&other.issue(&Profile::client("mallory", &["system:masters"], YEAR), SystemTime::now()).unwrap());
+    let untrusted = client_config(authority.certificate_pem(), Some(untrusted.unwrap()), &[]).unwrap();
+    assert!(handshake(server(&optional), untrusted, "api.example").is_err(), "untrusted client");
     let misused = client_config(authority.certificate_pem(), Some(server_identity(&authority)), &[]).unwrap();
     assert!(handshake(server(&required), misused, "api.example").is_err(), "server certificate used by a client");
 }
 
 #[test]
-fn an_expired_certificate_is_refused_and_a_rotated_one_is_shown() {
+fn an_expired_certificate_is_refused_and_a_rotated_one_is_used() {
     let authority = authority();
     let past = SystemTime::now() - 2 * YEAR;
     let old = authority.issue(&Profile::server("api", vec!["api.example".into()], YEAR), past).unwrap();
@@ -101,7 +101,7 @@ fn an_expired_certificate_is_refused_and_a_rotated_one_is_shown() {
 }
 
 #[test]
-fn an_authority_that_has_expired_vouches_for_nobody_and_stands_in_no_other_ones_way() {
+fn an_expired_ca_is_refused_without_affecting_others_in_the_bundle() {
     let (old, new) = (Authority::create("test-ca", SystemTime::now() - 2 * YEAR, YEAR).unwrap(), authority());
     let both = [old.certificate_pem(), new.certificate_pem()].concat();
     let profile = Profile::peer("member", vec!["m.example".into()], YEAR);
@@ -113,11 +113,11 @@ fn an_authority_that_has_expired_vouches_for_nobody_and_stands_in_no_other_ones_
     }
 }
 
-/// Notes the authorities that a server names, and shows nothing.
+/// Records the CA names that a server sends, and presents no certificate.
 #[derive(Debug, Default)]
-struct Told(std::sync::Mutex<Vec<Vec<u8>>>);
+struct HintRecorder(std::sync::Mutex<Vec<Vec<u8>>>);
 
-impl rustls::client::ResolvesClientCert for Told {
+impl rustls::client::ResolvesClientCert for HintRecorder {
     fn resolve(&self, names: &[&[u8]], _: &[rustls::SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         *self.0.lock().unwrap() = names.iter().map(|name| name.to_vec()).collect();
         None
@@ -129,15 +129,15 @@ impl rustls::client::ResolvesClientCert for Told {
 }
 
 #[test]
-fn authorities_are_exchanged_on_both_sides_and_what_cannot_be_read_changes_nothing() {
+fn cas_can_be_replaced_on_both_sides_and_an_invalid_bundle_changes_nothing() {
     let all = ["old-ca", "new-ca"].map(|name| (name, Authority::create(name, SystemTime::now(), YEAR).unwrap()));
     let [old, new] = all.each_ref().map(|(_, authority)| authority.certificate_pem());
     let (both, trusted) = ([old, new].concat(), trusting(old));
     let profile = Profile::peer("member", vec!["m.example".into()], YEAR);
     let sides = all.each_ref().map(|(name, by)| {
-        let shown = RotatingIdentity::new(&by.issue(&profile, SystemTime::now()).unwrap()).unwrap();
-        let server = |trusted| server_config(shown.clone(), &ClientAuth::Required(trusted), &[]).unwrap();
-        let client = |trusted| Handshake::default().client_config(trusted, Some(shown.clone()), &[]).unwrap();
+        let identity = RotatingIdentity::new(&by.issue(&profile, SystemTime::now()).unwrap()).unwrap();
+        let server = |trusted| server_config(identity.clone(), &ClientAuth::Required(trusted), &[]).unwrap();
+        let client = |trusted| TlsPolicy::default().client_config(trusted, Some(identity.clone()), &[]).unwrap();
         (name, [(server(trusted.clone()), client(trusting(&both))), (server(trusting(&both)), client(trusted.clone()))])
     });
     for (now, is_read, wanted) in
@@ -148,38 +148,37 @@ fn authorities_are_exchanged_on_both_sides_and_what_cannot_be_read_changes_nothi
             for (server, client) in pairs {
                 assert_eq!(handshake(server.clone(), client.clone(), "m.example").is_ok(), passes, "{name} where {wanted:?}");
             }
-            // Clients choose what to show by these.
-            let ((server, mut client), told) = (pairs[0].clone(), Arc::new(Told::default()));
-            client.client_auth_cert_resolver = told.clone();
+            // Clients choose their certificate by these names.
+            let ((server, mut client), hints) = (pairs[0].clone(), Arc::new(HintRecorder::default()));
+            client.client_auth_cert_resolver = hints.clone();
             assert!(handshake(server, client, "m.example").is_err());
-            assert_eq!(told.0.lock().unwrap().iter().any(|told| told.ends_with(name.as_bytes())), passes, "{name} where {wanted:?}");
+            assert_eq!(hints.0.lock().unwrap().iter().any(|hints| hints.ends_with(name.as_bytes())), passes, "{name} where {wanted:?}");
         }
     }
 }
 
-/// A server shows no certificate to who takes up an earlier session.
+/// A resumed session would skip the check of the server's certificate.
 #[test]
-fn an_earlier_session_does_not_outlast_its_authority() {
+fn a_session_is_not_resumed_after_its_ca_is_removed() {
     let (old, new) = (authority(), authority());
     let (server, trusted) = (server_config(server_identity(&old), &ClientAuth::None, &[]).unwrap(), trusting(old.certificate_pem()));
-    let client = Handshake::default().client_config(trusted.clone(), None, &[]).unwrap();
+    let client = TlsPolicy::default().client_config(trusted.clone(), None, &[]).unwrap();
     handshake(server.clone(), client.clone(), "api.example").unwrap();
     trusted.replace(new.certificate_pem()).unwrap();
     assert!(handshake(server, client, "api.example").is_err());
 }
 
-/// A clock that has stopped.
 #[derive(Debug)]
-struct Stopped(SystemTime);
+struct FixedClock(SystemTime);
 
-impl TimeProvider for Stopped {
+impl TimeProvider for FixedClock {
     fn current_time(&self) -> Option<UnixTime> {
         self.0.duration_since(SystemTime::UNIX_EPOCH).ok().map(UnixTime::since_unix_epoch)
     }
 }
 
 #[test]
-fn a_client_that_comes_back_shows_its_certificate_again() {
+fn a_reconnecting_client_is_verified_again() {
     let authority = authority();
     let known = authority.issue(&Profile::client("known", &[], YEAR), SystemTime::now()).unwrap();
     let client = client_config(authority.certificate_pem(), Some(RotatingIdentity::new(&known).unwrap()), &[]).unwrap();
@@ -188,20 +187,20 @@ fn a_client_that_comes_back_shows_its_certificate_again() {
         for _ in 0..2 {
             assert_eq!(handshake(server.clone(), client.clone(), "api.example").unwrap().unwrap().common_name, "known");
         }
-        server.time_provider = Arc::new(Stopped(SystemTime::now() + 2 * YEAR));
+        server.time_provider = Arc::new(FixedClock(SystemTime::now() + 2 * YEAR));
         assert!(handshake(server, client.clone(), "api.example").is_err(), "it has expired since");
     }
 }
 
 #[test]
-fn a_name_may_be_asked_for_beyond_the_authority() {
+fn names_can_be_restricted_in_addition_to_the_ca() {
     let authority = authority();
     let names = ["m1.example", "10.0.0.1", "fd00::1", "*.wild.example"].map(str::to_owned).to_vec();
     let member = RotatingIdentity::new(&authority.issue(&Profile::peer("member", names, YEAR), SystemTime::now()).unwrap()).unwrap();
     let common = |names: &[&str]| Allowed::CommonNames(names.iter().map(ToString::to_string).collect());
     let hosts = |names: &[&str]| Allowed::Hosts(names.iter().map(ToString::to_string).collect());
     for (allowed, passes) in [
-        (Allowed::Everybody, true),
+        (Allowed::Any, true),
         (common(&["other", "member"]), true),
         (common(&["memb", "Member", "m1.example"]), false),
         (hosts(&["other.example", "M1.example"]), true),
@@ -211,45 +210,44 @@ fn a_name_may_be_asked_for_beyond_the_authority() {
         (hosts(&["*.wild.example"]), true),
         (hosts(&["member", "example", "wild.example", "a.b.wild.example", "10.0.0.2", "fd00::2"]), false),
     ] {
-        let (strict, usual) = (Handshake { allowed, ..Handshake::default() }, Handshake::default());
-        // Whoever calls, and whoever is called.
-        for (server, client) in [(&strict, &usual), (&usual, &strict)] {
+        let (restricted, default_policy) = (TlsPolicy { allowed, ..TlsPolicy::default() }, TlsPolicy::default());
+        // The restriction applies on the server's side and on the client's.
+        for (server, client) in [(&restricted, &default_policy), (&default_policy, &restricted)] {
             let server = server.server_config(member.clone(), &ClientAuth::Required(trusting(authority.certificate_pem())), &[]).unwrap();
             let client = client.client_config(trusting(authority.certificate_pem()), Some(member.clone()), &[]).unwrap();
             let refusal = handshake(server, client, "m1.example").err().map(|error| error.to_string());
-            assert_eq!(refusal.is_none(), passes, "{:?}", strict.allowed);
+            assert_eq!(refusal.is_none(), passes, "{:?}", restricted.allowed);
             assert!(refusal.iter().all(|why| why.contains("of member, for [m1.example, 10.0.0.1, ")), "{refusal:?}");
         }
     }
 }
 
 #[test]
-fn a_client_of_the_same_authority_is_no_peer() {
+fn a_client_certificate_from_the_peer_ca_is_not_a_peer() {
     let authority = authority();
-    let only_peers = Handshake { allowed: Allowed::Servers, ..Handshake::default() };
+    let only_peers = TlsPolicy { allowed: Allowed::Servers, ..TlsPolicy::default() };
     for (profile, passes) in [(Profile::peer("member", vec!["m.example".into()], YEAR), true), (Profile::client("root", &[], YEAR), false)]
     {
-        let shown = RotatingIdentity::new(&authority.issue(&profile, SystemTime::now()).unwrap()).unwrap();
+        let identity = RotatingIdentity::new(&authority.issue(&profile, SystemTime::now()).unwrap()).unwrap();
         let server = only_peers
             .server_config(server_identity(&authority), &ClientAuth::Required(trusting(authority.certificate_pem())), &[])
             .unwrap();
-        let client = client_config(authority.certificate_pem(), Some(shown), &[]).unwrap();
+        let client = client_config(authority.certificate_pem(), Some(identity), &[]).unwrap();
         assert_eq!(handshake(server, client, "api.example").is_ok(), passes, "{profile:?}");
     }
 }
 
-/// The number by which an authority knows a certificate.
-fn number(identity: &Identity) -> Vec<u8> {
+fn serial_number(identity: &Identity) -> Vec<u8> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(identity.certificate_pem.as_bytes()).unwrap();
     pem.parse_x509().unwrap().raw_serial().to_vec()
 }
 
-/// What an authority publishes when it has taken certificates back.
+/// A CRL that revokes these serial numbers.
 fn revocation_list(authority: &Authority, numbers: &[Vec<u8>]) -> rcgen::CertificateRevocationList {
     let key = rcgen::KeyPair::from_pem(&authority.key_pem()).unwrap();
     let issuer = rcgen::Issuer::from_ca_cert_pem(authority.certificate_pem(), key).unwrap();
-    let entry = |number: &Vec<u8>| rcgen::RevokedCertParams {
-        serial_number: number.clone().into(),
+    let entry = |serial_number: &Vec<u8>| rcgen::RevokedCertParams {
+        serial_number: serial_number.clone().into(),
         revocation_time: rcgen::date_time_ymd(2026, 1, 1),
         reason_code: None,
         invalidity_date: None,
@@ -266,34 +264,34 @@ fn revocation_list(authority: &Authority, numbers: &[Vec<u8>]) -> rcgen::Certifi
 }
 
 #[test]
-fn a_certificate_that_was_taken_back_opens_nothing_any_more() {
+fn a_revoked_certificate_is_refused() {
     let authority = authority();
     let issue = |name: &str| authority.issue(&Profile::peer(name, vec!["m.example".into()], YEAR), SystemTime::now()).unwrap();
     let (lost, kept) = (issue("lost"), issue("kept"));
     let revoked = Revoked::new(revocation_list(&authority, &[]).der()).unwrap();
-    let (strict, usual) = (Handshake { revoked: Some(revoked.clone()), ..Handshake::default() }, Handshake::default());
+    let (restricted, default_policy) = (TlsPolicy { revoked: Some(revoked.clone()), ..TlsPolicy::default() }, TlsPolicy::default());
     let required = ClientAuth::Required(trusting(authority.certificate_pem()));
-    let pair = |server: (&Handshake, &Identity), client: (&Handshake, &Identity)| {
-        let shown = |identity| RotatingIdentity::new(identity).unwrap();
-        let server_config = server.0.server_config(shown(server.1), &required, &[]).unwrap();
-        (server_config, client.0.client_config(trusting(authority.certificate_pem()), Some(shown(client.1)), &[]).unwrap())
+    let pair = |server: (&TlsPolicy, &Identity), client: (&TlsPolicy, &Identity)| {
+        let identity = |identity| RotatingIdentity::new(identity).unwrap();
+        let server_config = server.0.server_config(identity(server.1), &required, &[]).unwrap();
+        (server_config, client.0.client_config(trusting(authority.certificate_pem()), Some(identity(client.1)), &[]).unwrap())
     };
-    // Settings are used again, as by clients who come back: an earlier session must not open the door.
-    let calls = pair((&strict, &kept), (&usual, &lost));
-    let is_called = pair((&usual, &lost), (&strict, &kept));
-    let others = pair((&strict, &kept), (&usual, &kept));
+    // The configurations are reused, so that session resumption would be noticed.
+    let calls = pair((&restricted, &kept), (&default_policy, &lost));
+    let is_called = pair((&default_policy, &lost), (&restricted, &kept));
+    let others = pair((&restricted, &kept), (&default_policy, &kept));
     let passes = |(server, client): &(rustls::ServerConfig, rustls::ClientConfig)| handshake(server.clone(), client.clone(), "m.example");
     for pair in [&calls, &is_called, &others] {
         passes(pair).unwrap();
     }
-    revoked.replace(revocation_list(&authority, &[vec![7], number(&lost)]).der()).unwrap();
+    revoked.replace(revocation_list(&authority, &[vec![7], serial_number(&lost)]).der()).unwrap();
     let refused = Err(rustls::Error::InvalidCertificate(rustls::CertificateError::Revoked));
     for pair in [&calls, &is_called] {
         assert_eq!(passes(pair), refused);
     }
     passes(&others).unwrap();
-    // Several lists in one PEM file count together, and what is no list changes nothing.
-    let both = [vec![], vec![number(&lost)]].map(|numbers| revocation_list(&authority, &numbers).pem().unwrap()).concat();
+    // All lists in a PEM file apply, and an invalid file changes nothing.
+    let both = [vec![], vec![serial_number(&lost)]].map(|numbers| revocation_list(&authority, &numbers).pem().unwrap()).concat();
     revoked.replace(both.as_bytes()).unwrap();
     for wrong in ["", "no list", authority.certificate_pem()] {
         assert!(revoked.replace(wrong.as_bytes()).is_err(), "{wrong}");
@@ -302,7 +300,7 @@ fn a_certificate_that_was_taken_back_opens_nothing_any_more() {
 }
 
 #[test]
-fn an_authority_survives_its_files() {
+fn a_ca_round_trips_through_pem() {
     let authority = authority();
     let again = Authority::from_pem(authority.certificate_pem(), &authority.key_pem()).unwrap();
     assert_eq!(again.hash(), authority.hash());
@@ -310,19 +308,19 @@ fn an_authority_survives_its_files() {
     let info = certificate_info(&leaf.certificate_pem).unwrap();
     assert_eq!((info.issuer.as_str(), info.is_authority), ("test-ca", false));
     assert!(certificate_info(authority.certificate_pem()).unwrap().is_authority);
-    let foreign = self::authority();
-    assert!(Authority::from_pem(authority.certificate_pem(), &foreign.key_pem()).is_err(), "the key of another one");
+    let untrusted = self::authority();
+    assert!(Authority::from_pem(authority.certificate_pem(), &untrusted.key_pem()).is_err(), "the key of another one");
 }
 
 #[test]
-fn a_signing_request_gets_its_subject_but_not_its_wishes() {
+fn a_signing_request_keeps_its_subject_but_cannot_become_a_ca() {
     let authority = authority();
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
-    let mut wish = rcgen::CertificateParams::new(vec!["w1".to_owned(), "10.0.0.1".to_owned()]).unwrap();
-    wish.distinguished_name.push(rcgen::DnType::CommonName, "system:node:w1");
-    wish.distinguished_name.push(rcgen::DnType::OrganizationName, "system:nodes");
-    wish.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let request = wish.serialize_request(&key).unwrap().pem().unwrap();
+    let mut params = rcgen::CertificateParams::new(vec!["w1".to_owned(), "10.0.0.1".to_owned()]).unwrap();
+    params.distinguished_name.push(rcgen::DnType::CommonName, "system:node:w1");
+    params.distinguished_name.push(rcgen::DnType::OrganizationName, "system:nodes");
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let request = params.serialize_request(&key).unwrap().pem().unwrap();
     let signed = authority.sign_request(&request, Usage::Client, SystemTime::now(), YEAR).unwrap();
     let info = certificate_info(&signed).unwrap();
     assert!(!info.is_authority, "a request must not make an authority");
@@ -350,7 +348,7 @@ fn claims() -> Claims {
 }
 
 #[test]
-fn all_keys_that_are_made_are_on_p256() {
+fn all_generated_keys_are_on_p256() {
     let authority = authority();
     let issued = authority.issue(&Profile::client("alice", &[], YEAR), SystemTime::now()).unwrap();
     for key in [authority.key_pem(), issued.key_pem, new_key().unwrap().0, ServiceAccountKey::create().unwrap().private_pem()] {
@@ -365,14 +363,14 @@ fn tokens_are_checked_for_signature_time_issuer_and_audience() {
     let token = key.sign(&claims()).unwrap();
     assert_eq!(verifier.verify(&token, 1_500, &claims().aud), Ok(claims()));
     assert_eq!(verifier.verify(&token, 2_000, &claims().aud), Err(TokenError::Expired));
-    assert_eq!(verifier.verify(&token, 900, &claims().aud), Err(TokenError::NotYet));
+    assert_eq!(verifier.verify(&token, 900, &claims().aud), Err(TokenError::NotYetValid));
     assert_eq!(verifier.verify(&token, 970, &claims().aud), Ok(claims()));
     assert!(matches!(verifier.verify(&token, 1_500, &["vault".into()]), Err(TokenError::Audience { .. })));
     assert_eq!(key.verifier(vec!["elsewhere".into()]).verify(&token, 1_500, &claims().aud), Err(TokenError::NotOurs));
     assert_eq!(verifier.verify("opaque", 1_500, &claims().aud), Err(TokenError::NotOurs));
 
-    let stranger = ServiceAccountKey::create().unwrap();
-    assert!(matches!(verifier.verify(&stranger.sign(&claims()).unwrap(), 1_500, &claims().aud), Err(TokenError::Invalid(_))));
+    let untrusted = ServiceAccountKey::create().unwrap();
+    assert!(matches!(verifier.verify(&untrusted.sign(&claims()).unwrap(), 1_500, &claims().aud), Err(TokenError::Invalid(_))));
     let mut forged: Vec<&str> = token.split('.').collect();
     let other = key.sign(&Claims { exp: 9_999, ..claims() }).unwrap();
     forged[1] = other.split('.').nth(1).unwrap();
@@ -380,7 +378,7 @@ fn tokens_are_checked_for_signature_time_issuer_and_audience() {
 }
 
 #[test]
-fn keys_can_be_exchanged_and_are_published() {
+fn keys_can_be_rotated_and_are_published() {
     let (old, new) = (ServiceAccountKey::create().unwrap(), ServiceAccountKey::create().unwrap());
     let mut verifier = new.verifier(vec![claims().iss]);
     verifier.add_public_pem(&old.public_pem()).unwrap();
@@ -398,7 +396,7 @@ fn keys_can_be_exchanged_and_are_published() {
     jsonwebtoken::decode::<Claims>(old.sign(&claims()).unwrap(), &key, &validation).unwrap();
 }
 
-/// To serde_json each of these keys stands for the JSON in its text, with a new limit of depth. Anybody could end a server so.
+/// serde_json parses the text under each of these keys with a fresh depth limit, so an unauthenticated client could crash a server.
 #[test]
 fn a_header_of_any_depth_overflows_no_stack() {
     use base64::Engine;
@@ -411,8 +409,8 @@ fn a_header_of_any_depth_overflows_no_stack() {
     assert_eq!(ServiceAccountKey::create().unwrap().verifier(Vec::new()).verify(&token, 0, &[]), Err(TokenError::NotOurs));
 }
 
-/// Has OpenSSL sign `NAME.crt` as guides have it: by itself, or by `signer` and then without extensions.
-fn homemade(dir: &Path, name: &str, key: &str, signer: Option<&str>, more: &str) -> Identity {
+/// Creates `NAME.crt` with OpenSSL as common guides do: self-signed, or signed by `signer` without extensions.
+fn openssl_certificate(dir: &Path, name: &str, key: &str, signer: Option<&str>, more: &str) -> Identity {
     let request = format!("openssl req -newkey {key} -nodes -keyout {name}.key -subj /CN=Users/CN=alice/O=people");
     let sign = match signer {
         None => "-x509 -addext subjectAltName=IP:127.0.0.1".to_owned(),
@@ -424,26 +422,26 @@ fn homemade(dir: &Path, name: &str, key: &str, signer: Option<&str>, more: &str)
 }
 
 #[test]
-fn what_openssl_makes_by_default_lets_in_those_whom_go_lets_in() {
+fn openssls_default_certificates_are_accepted_as_in_go() {
     let dir = tempfile::tempdir().unwrap();
-    let make = |name, signer, more| homemade(dir.path(), name, "rsa:2048", signer, more);
-    let (ca, stranger) = (make("ca", None, "-days 400"), make("stranger", None, ""));
-    let of_servers = make("servers", None, "-addext extendedKeyUsage=serverAuth");
-    let (user, forged) = (make("user", Some("ca"), ""), make("forged", Some("stranger"), ""));
+    let make = |name, signer, more| openssl_certificate(dir.path(), name, "rsa:2048", signer, more);
+    let (ca, untrusted) = (make("ca", None, "-days 400"), make("untrusted", None, ""));
+    let for_servers = make("servers", None, "-addext extendedKeyUsage=serverAuth");
+    let (user, forged) = (make("user", Some("ca"), ""), make("forged", Some("untrusted"), ""));
     let pinned = make("pinned", None, "-addext basicConstraints=CA:FALSE");
     let signs_none = make("none", None, "-addext keyUsage=digitalSignature");
-    let trusted = ClientAuth::Required(trusting(&[&of_servers, &pinned, &signs_none, &ca].map(|one| &*one.certificate_pem).concat()));
+    let trusted = ClientAuth::Required(trusting(&[&for_servers, &pinned, &signs_none, &ca].map(|one| &*one.certificate_pem).concat()));
     std::fs::write(dir.path().join("v3"), "extendedKeyUsage=clientAuth").unwrap();
-    for (what, shown, key, later, is_let_in) in [
+    for (what, identity, key, later, is_accepted) in [
         ("signed by the authority", &user, None, 0, true),
         ("the authority itself", &ca, None, 0, true),
         ("without its key", &user, Some(&forged), 0, false),
         ("the authority without its key", &ca, Some(&forged), 0, false),
-        ("signed by a namesake", &forged, None, 0, false),
-        ("that namesake", &stranger, None, 0, false),
+        ("signed by a CA of the same name", &forged, None, 0, false),
+        ("that CA itself", &untrusted, None, 0, false),
         ("signed by a user", &make("second", Some("user"), ""), None, 0, false),
         ("signed with SHA-1", &make("weak", Some("ca"), "-sha1"), None, 0, false),
-        ("trusted as a server", &of_servers, None, 0, false),
+        ("trusted as a server", &for_servers, None, 0, false),
         ("trusted, though no authority", &pinned, None, 0, true),
         ("signed by that one", &make("a", Some("pinned"), ""), None, 0, false),
         ("the same with extensions", &make("b", Some("pinned"), "-extfile v3"), None, 0, false),
@@ -451,25 +449,25 @@ fn what_openssl_makes_by_default_lets_in_those_whom_go_lets_in() {
         ("signed by a key that is not for that", &make("d", Some("none"), "-extfile v3"), None, 0, false),
         ("signed by the authority, with extensions", &make("e", Some("ca"), "-extfile v3"), None, 0, true),
         ("called an authority by the authority", &make("f", None, "-CA ca.crt -CAkey ca.key"), None, 0, true),
-        ("called so by its namesake", &make("g", None, "-CA stranger.crt -CAkey stranger.key"), None, 0, false),
+        ("called so by a CA of the same name", &make("g", None, "-CA untrusted.crt -CAkey untrusted.key"), None, 0, false),
         ("expired", &user, None, 1, false),
         ("the authority, expired", &ca, None, 2, false),
     ] {
         for version in rustls::ALL_VERSIONS {
-            let only = Handshake { versions: vec![version], ..Handshake::default() };
+            let only = TlsPolicy { versions: vec![version], ..TlsPolicy::default() };
             let mut server = only.server_config(RotatingIdentity::new(&ca).unwrap(), &trusted, &[]).unwrap();
-            server.time_provider = Arc::new(Stopped(SystemTime::now() + later * YEAR));
+            server.time_provider = Arc::new(FixedClock(SystemTime::now() + later * YEAR));
             let mut client = client_config(&ca.certificate_pem, None, &[]).unwrap();
-            let key = PemObject::from_pem_slice(key.unwrap_or(shown).key_pem.as_bytes()).unwrap();
+            let key = PemObject::from_pem_slice(key.unwrap_or(identity).key_pem.as_bytes()).unwrap();
             let key = client.crypto_provider().key_provider.load_private_key(key).unwrap();
-            let chain = vec![PemObject::from_pem_slice(shown.certificate_pem.as_bytes()).unwrap()];
+            let chain = vec![PemObject::from_pem_slice(identity.certificate_pem.as_bytes()).unwrap()];
             client.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
             let seen = handshake(server, client, "127.0.0.1").map(|seen| seen.unwrap().common_name);
-            assert_eq!(seen.as_deref().ok(), is_let_in.then_some("alice"), "{what} {version:?}: {seen:?}");
+            assert_eq!(seen.as_deref().ok(), is_accepted.then_some("alice"), "{what} {version:?}: {seen:?}");
         }
     }
-    for (shown, name) in [(&ca, "127.0.0.2"), (&stranger, "127.0.0.1")] {
-        let server = server_config(RotatingIdentity::new(shown).unwrap(), &ClientAuth::None, &[]).unwrap();
+    for (identity, name) in [(&ca, "127.0.0.2"), (&untrusted, "127.0.0.1")] {
+        let server = server_config(RotatingIdentity::new(identity).unwrap(), &ClientAuth::None, &[]).unwrap();
         assert!(handshake(server, client_config(&ca.certificate_pem, None, &[]).unwrap(), name).is_err(), "{name}");
     }
 }
@@ -479,20 +477,23 @@ fn any_of_gos_curves_signs_with_any_of_its_hashes() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("v3"), "subjectAltName=IP:127.0.0.1").unwrap();
     for curve in ["P-256", "P-384", "P-521"] {
-        let make = |name, signer, more: &str| homemade(dir.path(), name, &format!("ec -pkeyopt ec_paramgen_curve:{curve}"), signer, more);
-        let (ca, namesake) = (make("ca", None, ""), make("namesake", None, ""));
+        let make = |name, signer, more: &str| {
+            openssl_certificate(dir.path(), name, &format!("ec -pkeyopt ec_paramgen_curve:{curve}"), signer, more)
+        };
+        let (ca, same_name) = (make("ca", None, ""), make("same_name", None, ""));
         assert_eq!(pair_complaint(ca.certificate_pem.as_bytes(), ca.key_pem.as_bytes()), None);
-        assert!(RotatingIdentity::new(&Identity { key_pem: namesake.key_pem.clone(), ..ca.clone() }).is_err(), "{curve}");
+        assert!(RotatingIdentity::new(&Identity { key_pem: same_name.key_pem.clone(), ..ca.clone() }).is_err(), "{curve}");
         for (hash, version) in
             ["-sha256", "-sha384", "-sha512"].iter().flat_map(|hash| rustls::ALL_VERSIONS.iter().map(move |one| (hash, *one)))
         {
             let server = RotatingIdentity::new(&make("server", Some("ca"), &format!("{hash} -extfile v3"))).unwrap();
-            // It calls itself an authority, so that webpki does not judge it.
+            // It is marked as a CA, so webpki refuses it and the fallback verifies it.
             let user = RotatingIdentity::new(&make("user", None, &format!("{hash} -CA ca.crt -CAkey ca.key"))).unwrap();
-            for (of_clients, of_servers, passes) in [(&ca, &ca, true), (&namesake, &ca, false), (&ca, &namesake, false)] {
-                let only = Handshake { versions: vec![version], ..Handshake::default() };
-                let server = only.server_config(server.clone(), &ClientAuth::Required(trusting(&of_clients.certificate_pem)), &[]).unwrap();
-                let seen = handshake(server, client_config(&of_servers.certificate_pem, Some(user.clone()), &[]).unwrap(), "127.0.0.1");
+            for (for_clients, for_servers, passes) in [(&ca, &ca, true), (&same_name, &ca, false), (&ca, &same_name, false)] {
+                let only = TlsPolicy { versions: vec![version], ..TlsPolicy::default() };
+                let server =
+                    only.server_config(server.clone(), &ClientAuth::Required(trusting(&for_clients.certificate_pem)), &[]).unwrap();
+                let seen = handshake(server, client_config(&for_servers.certificate_pem, Some(user.clone()), &[]).unwrap(), "127.0.0.1");
                 assert_eq!(seen.is_ok(), passes, "{curve} {hash} {version:?}: {seen:?}");
             }
         }

@@ -1,4 +1,4 @@
-//! The command line: what there is to say, and what becomes of it.
+//! Parses the command line, starts the runtime and runs the subcommand.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -6,39 +6,44 @@ use std::time::Duration;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::{commands, configuration};
+use crate::version::GIT_VERSION;
+use crate::{commands, config_file, etcd};
 
-/// Tricorn's own version.
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The version that clients of the Kubernetes API see.
-pub const GIT_VERSION: &str = concat!("v1.36.2+tricorn", env!("CARGO_PKG_VERSION"));
+const EXIT_FAILURE: u8 = 1;
+const EXIT_USAGE: u8 = 2;
 
-/// Exit codes: what was asked for failed; it was asked for wrongly.
-const FAILED: u8 = 1;
-const WRONG_USAGE: u8 = 2;
+const AFTER_HELP: &str = "\
+Examples:
+  tricorn up                      start a local cluster on this machine
+  tricorn status                  show its state
+  tricorn server --cluster-init   start the first server of a cluster on several machines
 
-/// Kubernetes in one binary, standing on three corners.
+Every flag is also a key in /etc/tricorn/config.yaml (TRICORN_CONFIG selects another file).
+Many flags have an environment variable, which --help shows.
+TRICORN_LOG sets the log filter, such as info, debug or tricorn_store=debug.";
+
+/// A highly available Kubernetes in one binary
 #[derive(Parser)]
 #[command(
     name = "tricorn",
     version = GIT_VERSION,
     arg_required_else_help = true,
-    after_help = "Examples:\n  tricorn up                      a whole cluster on this machine\n  tricorn status                  what has become of it\n  tricorn server --cluster-init   the first server of a cluster on several machines\n\nEvery flag is also a key of /etc/tricorn/config.yaml (TRICORN_CONFIG names another file), and many are variables, which --help names.\nTRICORN_LOG says what is logged: info, debug, tricorn_store=debug, ..."
+    after_help = AFTER_HELP
 )]
 pub struct Cli {
     #[command(subcommand)]
-    verb: Verb,
+    action: Action,
 }
 
 #[derive(Subcommand)]
-enum Verb {
+enum Action {
     Up(Box<commands::up::Args>),
     Down(commands::down::Args),
     Status(commands::status::Args),
     Host(commands::host::Args),
     Server(Box<commands::server::Args>),
     Agent(Box<commands::agent::Args>),
-    Etcd(Box<commands::etcd::Args>),
+    Etcd(Box<etcd::Args>),
     Kubeconfig(commands::kubeconfig::Args),
     Token(commands::token::Args),
     Member(commands::member::Args),
@@ -54,31 +59,31 @@ enum Verb {
 }
 
 /// tokio's own variable for the number of its threads.
-const THREADS: &str = "TOKIO_WORKER_THREADS";
+const THREADS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
 
-/// More would only wait for the one thread that applies, and meet a container's limit of processes.
-const STORE_THREADS: usize = 32;
+/// More threads would only wait for the single apply thread, and could hit a container's process limit.
+const MAX_STORE_THREADS: usize = 32;
 
-/// How long a process that has done its work waits for threads that have not.
-const LEFT_OVER: Duration = Duration::from_secs(3);
+/// How long the process waits at exit for blocking tasks.
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl Verb {
-    /// How many threads the runtime has, where one for each processor is not the best, and nobody has said otherwise.
+impl Action {
+    /// The number of worker threads, or `None` for tokio's default.
     fn threads(&self) -> Option<usize> {
         let all = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        // The store's own threads, which write the log and the state, need processors too; and to hand a request from thread to thread
-        // costs more than to answer it.
-        let is_store = matches!(self, Self::Etcd(_)) && std::env::var_os(THREADS).is_none();
-        is_store.then(|| (all / 2).clamp(1, STORE_THREADS))
+        // Half of the CPUs: the store's WAL and apply threads need some too, and moving a request between threads costs more than serving
+        // it.
+        let is_store = matches!(self, Self::Etcd(_)) && std::env::var_os(THREADS_VARIABLE).is_none();
+        is_store.then(|| (all / 2).clamp(1, MAX_STORE_THREADS))
     }
 
-    /// Gives up huge pages where nobody else would lose them: a system may give them unasked, and most of each would stay unused. Children
-    /// inherit this, so an agent, under whom containers run, keeps them.
-    fn save_memory(&self) {
+    /// Disables transparent huge pages, which would mostly stay unused and inflate resident memory. Children inherit the setting, so an
+    /// agent, which starts containers, leaves it alone.
+    fn disable_huge_pages(&self) {
         if matches!(self, Self::Etcd(_) | Self::Server(_))
             && let Err(error) = nix::sys::prctl::set_thp_disable(true)
         {
-            tracing::debug!(%error, "huge pages could not be given up");
+            tracing::debug!(%error, "failed to disable transparent huge pages");
         }
     }
 
@@ -102,38 +107,38 @@ impl Verb {
             Self::History(args) => args.run().await,
             Self::Bench(args) => Box::pin(args.run()).await,
             Self::Version(args) => args.run(),
-            Self::Completion(args) => args.run(),
+            Self::Completion(args) => args.run(Cli::command()),
         }
     }
 }
 
-/// Reads the command line and does what it says.
+/// Runs the command on the command line, and returns the exit code.
 pub fn main() -> ExitCode {
-    let command = match configuration::apply(Cli::command()) {
+    let command = match config_file::apply(Cli::command()) {
         Ok(command) => command,
-        Err(error) => return failed(&error, WRONG_USAGE),
+        Err(error) => return failed(&error, EXIT_USAGE),
     };
-    let line = match commands::etcd_flags::tolerant(std::env::args_os()) {
+    let line = match etcd::command_line::normalize(std::env::args_os()) {
         Ok(line) => line,
-        Err(error) => return failed(&error, WRONG_USAGE),
+        Err(error) => return failed(&error, EXIT_USAGE),
     };
-    let command = command.mut_subcommand("etcd", |etcd| etcd.mut_args(|flag| commands::etcd_flags::as_etcd_reads(flag, &line)));
+    let command = command.mut_subcommand("etcd", |command| command.mut_args(|flag| etcd::command_line::adapt_flag(flag, &line)));
     let parsed = command.try_get_matches_from(line.arguments).and_then(|matches| Cli::from_arg_matches(&matches));
     let cli = match parsed {
         Ok(cli) => cli,
         Err(error) => {
-            let asked = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
-            // Help that nobody can read any more is no failure worth a word.
+            let is_help = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
+            // A closed pipe is not worth reporting.
             let _ = error.print();
-            return if asked { ExitCode::SUCCESS } else { ExitCode::from(WRONG_USAGE) };
+            return if is_help { ExitCode::SUCCESS } else { ExitCode::from(EXIT_USAGE) };
         }
     };
-    cli.verb.save_memory();
-    if matches!(cli.verb, Verb::Server(_)) {
-        crate::allocator::keep_for_bursts();
+    cli.action.disable_huge_pages();
+    if matches!(cli.action, Action::Server(_)) {
+        crate::process::allocator::use_server_decay_time();
     }
-    let threads = cli.verb.threads();
-    // One thread has nobody to share its work with, and need not keep account of it.
+    let threads = cli.action.threads();
+    // With one thread, the current-thread runtime avoids the overhead of work stealing.
     let mut runtime =
         if threads == Some(1) { tokio::runtime::Builder::new_current_thread() } else { tokio::runtime::Builder::new_multi_thread() };
     if let Some(threads) = threads {
@@ -141,15 +146,15 @@ pub fn main() -> ExitCode {
     }
     let runtime = match runtime.enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return failed(&anyhow::Error::new(error).context("start the runtime"), FAILED),
+        Err(error) => return failed(&anyhow::Error::new(error).context("start the runtime"), EXIT_FAILURE),
     };
-    let outcome = runtime.block_on(cli.verb.run());
-    // What is left over lets go of its databases before the process ends, because their library's own ending does not wait for it and
-    // would abort. A thread that is stuck (in a name look-up, say) must not keep the process for long.
-    runtime.shutdown_timeout(LEFT_OVER);
+    let outcome = runtime.block_on(cli.action.run());
+    // Remaining tasks must close their databases before exit, or RocksDB's static destructors abort. The timeout covers a thread that is
+    // stuck, in a DNS lookup for example.
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => failed(&error, FAILED),
+        Err(error) => failed(&error, EXIT_FAILURE),
     }
 }
 
@@ -163,8 +168,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn the_command_line_definition_is_valid() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn the_log_format_is_validated() {
+        for command in ["server", "agent", "etcd", "up"] {
+            let parses = |format| Cli::try_parse_from(["tricorn", command, "--log-format", format]).is_ok();
+            assert_eq!(["text", "json", "console", "xml"].map(parses), [true, true, true, false], "{command}");
+        }
     }
 
     #[test]

@@ -1,33 +1,29 @@
-//! Kubernetes in one binary, standing on three corners: command line, configuration, wiring, signals, drain.
+//! The `tricorn` binary: command line, configuration, logging, and the wiring of the other crates into a server, an agent or an etcd.
 //!
-//! This crate puts the rooms of the house together and must never decide anything that one of them could: no rule of the
-//! store, the API, a controller or the kubelet lives here.
+//! No logic of the store, the API, the controllers, the kubelet or cluster membership belongs here.
 
 mod admin;
 mod agent;
-mod allocator;
 mod cli;
 mod commands;
-mod configuration;
-mod https;
-mod lock;
+mod config_file;
+mod etcd;
 mod logging;
-mod memory;
-mod open_files;
+mod process;
 mod progress;
-mod protocol;
 mod server;
-mod signals;
+mod store;
+mod version;
+mod yaml;
 
-// For its effect on Cargo's features alone.
+// Only unifies Cargo's features.
 #[cfg(test)]
 use workspace_hack as _;
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // Several libraries each bring a provider of cryptography; the choice is made once, here. Installing fails only when it has
-    // been made already.
+    // Libraries bring different crypto providers, so choose one for the process. This fails only if one is already installed.
     let _ = tricorn_pki::provider().install_default();
     cli::main()
 }

@@ -1,4 +1,4 @@
-//! How long work shows its steps, on standard error: a spinner on a terminal, plain lines elsewhere.
+//! Progress of long commands on standard error: a spinner on a terminal, plain lines otherwise.
 
 use std::io::IsTerminal;
 use std::sync::Mutex;
@@ -7,20 +7,20 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressStyle};
 use tricorn_testbed::Progress;
 
-/// Progress that can be brought to an end.
-pub trait Shown: Progress {
-    /// The last step is done.
+/// A progress display that is told how the last step ended.
+pub trait ProgressDisplay: Progress {
+    /// The last step succeeded.
     fn finish(&self) {}
-    /// The last step was not.
+    /// The last step failed.
     fn abandon(&self) {}
 }
 
-/// What suits the place that standard error goes to.
-pub fn shown() -> Box<dyn Shown> {
+/// The display that suits standard error.
+pub fn for_stderr() -> Box<dyn ProgressDisplay> {
     if std::io::stderr().is_terminal() { Box::new(Spinner::new()) } else { Box::new(Lines) }
 }
 
-/// One line that turns while a step lasts, and stays with its time when it is done.
+/// Shows a spinner during a step, and leaves a line with its duration afterwards.
 struct Spinner {
     bar: ProgressBar,
     current: Mutex<Option<(String, Instant)>>,
@@ -59,7 +59,7 @@ impl Progress for Spinner {
     }
 }
 
-impl Shown for Spinner {
+impl ProgressDisplay for Spinner {
     fn finish(&self) {
         self.end("✓");
         self.bar.finish_and_clear();
@@ -77,7 +77,7 @@ impl Drop for Spinner {
     }
 }
 
-/// One plain line a step.
+/// Prints one line for each step.
 struct Lines;
 
 impl Progress for Lines {
@@ -90,4 +90,4 @@ impl Progress for Lines {
     }
 }
 
-impl Shown for Lines {}
+impl ProgressDisplay for Lines {}

@@ -1,4 +1,4 @@
-//! The administrator's way to a store through the etcd v3 API: to `tricorn etcd`, or to an etcd.
+//! Administers `tricorn etcd`, or an etcd, through the etcd v3 API.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -24,71 +24,72 @@ use tricorn_proto::tricornpb::QuotaRequest;
 use tricorn_proto::tricornpb::quota_client::QuotaClient;
 
 use super::store::StoreAdmin;
-use crate::protocol::{MemberInfo, QuotaInfo, find_member};
+use tricorn_cluster::protocol::{MemberInfo, QuotaInfo, find_member};
 
-/// How long an answer may take, and each piece of a snapshot.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// How long an endpoint may take to say how it is.
-const GREETING: Duration = Duration::from_secs(15);
+/// The timeout of a request, and of each chunk of a snapshot.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// The timeout for connecting to an endpoint and getting its status.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Where a store that runs alone is, and who asks.
+/// The flags that select a standalone store and the user.
 #[derive(clap::Args)]
 pub struct Endpoints {
-    /// Client URLs of `tricorn etcd` or of an etcd, in the place of a kubeconfig. Of several, one that votes and has a leader is asked
+    /// Client URLs of `tricorn etcd` or etcd, instead of a kubeconfig. Of several, a voter that has a leader is used
     #[arg(long, value_delimiter = ',', global = true)]
     endpoints: Vec<String>,
     #[command(flatten)]
     tls: ClientTls,
-    /// Log in there as this user
+    /// User name for --endpoints
     #[arg(long, global = true)]
     user: Option<String>,
-    /// A file with that user's password
+    /// File that contains the password of --user
     #[arg(long, global = true)]
     password_file: Option<PathBuf>,
 }
 
-/// What the flags come to. The password is read once: its file may be a pipe.
+/// The resolved flags. The password is read only once, because its file may be a pipe.
 #[derive(Clone)]
-struct Group {
+struct Connector {
     endpoints: Vec<String>,
     tls: ClientTls,
     login: Option<AuthenticateRequest>,
 }
 
-/// One member, to which there is a connection.
+/// A connection to one member.
 #[derive(Clone)]
-pub struct Etcd {
-    all: Group,
+pub struct EtcdAdmin {
+    connector: Connector,
     channel: Channel,
     token: Option<AsciiMetadataValue>,
     id: u64,
-    /// 0 for none.
+    /// The leader's id; 0 if there is none.
     leader: u64,
     is_learner: bool,
 }
 
 impl Endpoints {
-    pub fn are_named(&self) -> bool {
+    pub fn is_set(&self) -> bool {
         !self.endpoints.is_empty()
     }
 
-    /// Who has forgotten the endpoints does not mean the cluster of some kubeconfig.
+    /// Refuses credentials without `--endpoints`. Falling back to a kubeconfig could change a different cluster.
     pub fn check_unused(&self) -> Result<()> {
         if self.tls.is_named() || self.user.is_some() {
-            bail!("--cacert, --cert and --user go with --endpoints: name those, or leave these out to use a kubeconfig");
+            bail!("--cacert, --cert and --user go with --endpoints: add --endpoints, or remove them to use a kubeconfig");
         }
         Ok(())
     }
 
-    /// The only one is taken as it is: a backup is wanted most where the quorum is lost.
-    pub async fn admin(&self) -> Result<Etcd> {
-        let all = Group { endpoints: self.endpoints.clone(), tls: self.tls.clone(), login: self.login()? };
+    /// Connects to a healthy voter. A single endpoint is used whatever its state, because a backup matters most when quorum is lost.
+    pub async fn admin(&self) -> Result<EtcdAdmin> {
+        let connector = Connector { endpoints: self.endpoints.clone(), tls: self.tls.clone(), login: self.login()? };
         if let [only] = &self.endpoints[..] {
-            return all.greet(only).await.with_context(|| only.clone());
+            return connector.connect_to(only).await.with_context(|| only.clone());
         }
-        all.first(|one| !one.is_learner)
+        connector
+            .first(|one| !one.is_learner)
             .await
-            .map_err(|why| anyhow!("no endpoint votes and has a leader; name one alone to ask it all the same{why}"))
+            .map_err(|why| anyhow!("no endpoint is a voter with a leader; pass a single endpoint to use it anyway{why}"))
     }
 
     fn login(&self) -> Result<Option<AuthenticateRequest>> {
@@ -98,30 +99,30 @@ impl Endpoints {
                 let text = std::fs::read_to_string(file).with_context(|| format!("--password-file {}", file.display()))?;
                 Ok(Some(AuthenticateRequest { name: name.clone(), password: text.trim_end_matches(['\r', '\n']).to_owned() }))
             }
-            _ => bail!("--user NAME goes with --password-file FILE"),
+            _ => bail!("--user and --password-file must be given together"),
         }
     }
 }
 
-impl Group {
-    /// The first that `fits`, and has shown that it is part of a quorum; or a line on each that has failed. All are asked at once, so that none is
-    /// waited for that stands still.
-    async fn first(&self, fits: impl Fn(&Etcd) -> bool) -> Result<Etcd, String> {
+impl Connector {
+    /// The first member that is part of a quorum and satisfies `accept`, or else one line for each endpoint that failed. All endpoints are
+    /// tried concurrently, so a hung one causes no delay.
+    async fn first(&self, accept: impl Fn(&EtcdAdmin) -> bool) -> Result<EtcdAdmin, String> {
         let current = async |url: &str| {
-            let one = self.greet(url).await?;
-            // One that has just been removed still names a leader. etcd 3.4 answers this without one.
+            let one = self.connect_to(url).await?;
+            // A member that was just removed still reports a leader, and etcd 3.4 lists members without a quorum. So check both.
             let listed = one.list(true).await?;
-            let one = one.anew().await?;
-            if one.leader != 0 && listed.iter().any(|member| member.id == one.id) { Ok(one) } else { bail!("it has no leader") }
+            let one = one.refreshed().await?;
+            if one.leader != 0 && listed.iter().any(|member| member.id == one.id) { Ok(one) } else { bail!("the member has no leader") }
         };
-        let mut asked = FuturesUnordered::new();
+        let mut attempts = FuturesUnordered::new();
         for url in &self.endpoints {
-            asked.push(current(url).map(move |answer| (answer, url)));
+            attempts.push(current(url).map(move |result| (result, url)));
         }
         let mut failures = String::new();
-        while let Some((answer, url)) = asked.next().await {
-            match answer {
-                Ok(one) if fits(&one) => return Ok(one),
+        while let Some((result, url)) = attempts.next().await {
+            match result {
+                Ok(one) if accept(&one) => return Ok(one),
                 Ok(_) => {}
                 Err(error) => failures += &format!("\n  {url}: {error:#}"),
             }
@@ -129,31 +130,33 @@ impl Group {
         Err(failures)
     }
 
-    async fn greet(&self, url: &str) -> Result<Etcd> {
-        let greeting = async {
-            let channel = self.tls.endpoint(url)?.timeout(PATIENCE).connect().await?;
-            let mut one = Etcd { all: self.clone(), channel, token: None, id: 0, leader: 0, is_learner: false };
+    async fn connect_to(&self, url: &str) -> Result<EtcdAdmin> {
+        let connecting = async {
+            let channel = self.tls.endpoint(url)?.timeout(REQUEST_TIMEOUT).connect().await?;
+            let mut one = EtcdAdmin { connector: self.clone(), channel, token: None, id: 0, leader: 0, is_learner: false };
             if let Some(login) = self.login.clone() {
                 match AuthClient::new(one.channel.clone()).authenticate(login).await {
                     Err(status) if status.message() == "etcdserver: authentication is not enabled" => {}
-                    answered => one.token = Some(answer(answered)?.token.parse().context("read the token")?),
+                    response => one.token = Some(into_result(response)?.token.parse().context("read the token")?),
                 }
             }
-            one.anew().await
+            one.refreshed().await
         };
-        tokio::time::timeout(GREETING, greeting).await.unwrap_or_else(|_| bail!("no answer within {GREETING:?}"))
+        tokio::time::timeout(CONNECT_TIMEOUT, connecting)
+            .await
+            .unwrap_or_else(|_| bail!("no response within {} s", CONNECT_TIMEOUT.as_secs()))
     }
 }
 
-impl Etcd {
-    /// The same member, as it stands now.
-    async fn anew(&self) -> Result<Self> {
-        let status = answer(self.maintenance().status(self.asking(StatusRequest {})).await)?;
+impl EtcdAdmin {
+    /// The same connection with the member's current status.
+    async fn refreshed(&self) -> Result<Self> {
+        let status = into_result(self.maintenance().status(self.request(StatusRequest {})).await)?;
         Ok(Self { id: status.header.unwrap_or_default().member_id, leader: status.leader, is_learner: status.is_learner, ..self.clone() })
     }
 
     async fn list(&self, linearizable: bool) -> Result<Vec<Member>> {
-        Ok(answer(self.cluster().member_list(self.asking(MemberListRequest { linearizable })).await)?.members)
+        Ok(into_result(self.cluster().member_list(self.request(MemberListRequest { linearizable })).await)?.members)
     }
 
     fn cluster(&self) -> ClusterClient<Channel> {
@@ -164,7 +167,7 @@ impl Etcd {
         MaintenanceClient::new(self.channel.clone())
     }
 
-    fn asking<T>(&self, message: T) -> Request<T> {
+    fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.clone());
@@ -172,7 +175,7 @@ impl Etcd {
         request
     }
 
-    fn described(&self, members: Vec<Member>) -> Vec<MemberInfo> {
+    fn to_member_infos(&self, members: Vec<Member>) -> Vec<MemberInfo> {
         let info = |one: Member| MemberInfo {
             id: format!("{:x}", one.id),
             name: one.name,
@@ -190,76 +193,82 @@ impl Etcd {
 }
 
 #[async_trait]
-impl StoreAdmin for Etcd {
+impl StoreAdmin for EtcdAdmin {
     async fn members(&self) -> Result<Vec<MemberInfo>> {
-        // Without a leader, who should be there is still worth knowing.
+        // Without a leader, a possibly stale list is better than none.
         let members = self.list(self.leader != 0).await?;
-        // That may have waited for an election.
-        Ok(self.anew().await?.described(members))
+        // The call may have waited for an election, so refresh the leader.
+        Ok(self.refreshed().await?.to_member_infos(members))
     }
 
     async fn add(&self, name: &str, peer_urls: &[String], is_learner: bool) -> Result<Vec<MemberInfo>> {
         if peer_urls.is_empty() {
-            bail!("say with --peer-urls where the others will reach {name}");
+            bail!("--peer-urls is required: give the URLs at which the other members will reach {name}");
         }
         if self.members().await?.iter().any(|one| one.name == name) {
             bail!("{name} is a member already: remove it first, or choose another name");
         }
-        let request = self.asking(MemberAddRequest { peer_ur_ls: peer_urls.to_vec(), is_learner });
-        let mut added = answer(self.cluster().member_add(request).await)?;
-        // The group learns the name when the member starts.
+        let request = self.request(MemberAddRequest { peer_ur_ls: peer_urls.to_vec(), is_learner });
+        let mut added = into_result(self.cluster().member_add(request).await)?;
+        // The cluster learns the name only when the member starts.
         let id = added.member.unwrap_or_default().id;
         added.members.iter_mut().filter(|one| one.id == id).for_each(|one| name.clone_into(&mut one.name));
-        Ok(self.described(added.members))
+        Ok(self.to_member_infos(added.members))
     }
 
     async fn update(&self, member: &str, peer_urls: &[String]) -> Result<()> {
-        let request = self.asking(MemberUpdateRequest { id: self.id_of(member).await?, peer_ur_ls: peer_urls.to_vec() });
-        answer(self.cluster().member_update(request).await).map(drop)
+        let request = self.request(MemberUpdateRequest { id: self.id_of(member).await?, peer_ur_ls: peer_urls.to_vec() });
+        into_result(self.cluster().member_update(request).await).map(drop)
     }
 
     async fn promote(&self, member: &str) -> Result<()> {
-        let request = self.asking(MemberPromoteRequest { id: self.id_of(member).await? });
-        answer(self.cluster().member_promote(request).await).map(drop)
+        let request = self.request(MemberPromoteRequest { id: self.id_of(member).await? });
+        into_result(self.cluster().member_promote(request).await).map(drop)
     }
 
     async fn remove(&self, member: &str) -> Result<()> {
-        let request = self.asking(MemberRemoveRequest { id: self.id_of(member).await? });
-        answer(self.cluster().member_remove(request).await).map(drop)
+        let request = self.request(MemberRemoveRequest { id: self.id_of(member).await? });
+        into_result(self.cluster().member_remove(request).await).map(drop)
     }
 
     async fn move_leader(&self, member: &str) -> Result<()> {
         let target_id = self.id_of(member).await?;
-        // Only the leader takes this. The URL that it is listed with may lead elsewhere from here, as `localhost` does.
-        let leader = self.all.first(|one| one.id == one.leader).await.map_err(|why| anyhow!("no endpoint leads: name all members{why}"))?;
-        answer(leader.maintenance().move_leader(leader.asking(MoveLeaderRequest { target_id })).await).map(drop)
+        // Only the leader accepts this request. Its advertised URL may not work from here (`localhost`, say), so search the endpoints.
+        let leader = self
+            .connector
+            .first(|one| one.id == one.leader)
+            .await
+            .map_err(|why| anyhow!("no endpoint is the leader: list all members in --endpoints{why}"))?;
+        into_result(leader.maintenance().move_leader(leader.request(MoveLeaderRequest { target_id })).await).map(drop)
     }
 
     async fn quota(&self, bytes: Option<u64>) -> Result<QuotaInfo> {
-        // First, since it goes through the log: a quota that was set through another member is then seen on this one.
-        let alarms = async || answer(self.maintenance().alarm(self.asking(AlarmRequest::default())).await);
+        // This request goes through the Raft log, so the member then also has a quota that was set through another one.
+        let alarms = async || into_result(self.maintenance().alarm(self.request(AlarmRequest::default())).await);
         let before = alarms().await?;
-        let now = match QuotaClient::new(self.channel.clone()).quota(self.asking(QuotaRequest { bytes })).await {
-            Err(status) if status.code() == Code::Unimplemented => bail!("this is an etcd, whose quota is its flag --quota-backend-bytes"),
-            answered => answer(answered)?,
+        let now = match QuotaClient::new(self.channel.clone()).quota(self.request(QuotaRequest { bytes })).await {
+            Err(status) if status.code() == Code::Unimplemented => {
+                bail!("the server is etcd, whose quota can only be set with its flag --quota-backend-bytes")
+            }
+            response => into_result(response)?,
         };
         let on = if bytes.is_some() { alarms().await? } else { before };
         Ok(QuotaInfo::new(now.bytes, now.used, &on.alarms))
     }
 
     async fn snapshot(&self) -> Result<BoxStream<'_, Result<Bytes>>> {
-        let pieces = answer(self.maintenance().snapshot(self.asking(SnapshotRequest {})).await)?;
-        let pieces = tokio_stream::StreamExt::timeout(pieces.map_err(|status| refusal(&status)), PATIENCE);
-        Ok(pieces.map(|piece| Ok(piece.with_context(|| format!("nothing has come for {PATIENCE:?}"))??.blob)).boxed())
+        let chunks = into_result(self.maintenance().snapshot(self.request(SnapshotRequest {})).await)?;
+        let chunks = tokio_stream::StreamExt::timeout(chunks.map_err(|status| status_error(&status)), REQUEST_TIMEOUT);
+        Ok(chunks.map(|chunk| Ok(chunk.with_context(|| format!("no data received for {} s", REQUEST_TIMEOUT.as_secs()))??.blob)).boxed())
     }
 }
 
-fn answer<T>(answered: Result<Response<T>, Status>) -> Result<T> {
-    answered.map(Response::into_inner).map_err(|status| refusal(&status))
+fn into_result<T>(response: Result<Response<T>, Status>) -> Result<T> {
+    response.map(Response::into_inner).map_err(|status| status_error(&status))
 }
 
-/// The server's own words, with the reason that Tricorn gives beside them.
-fn refusal(status: &Status) -> anyhow::Error {
+/// The server's message, with the detailed reason that Tricorn sends in the metadata.
+fn status_error(status: &Status) -> anyhow::Error {
     let reason = status.metadata().get_bin(REASON).and_then(|reason| reason.to_bytes().ok());
     match (reason, std::error::Error::source(status)) {
         (Some(reason), _) => anyhow!("{}: {}", status.message(), String::from_utf8_lossy(&reason)),

@@ -1,4 +1,4 @@
-//! What an administrator can ask of a store, be it that of servers or one that runs alone.
+//! Store administration, with one interface for a cluster of servers and for a standalone store.
 
 use anyhow::{Result, anyhow, bail};
 use async_trait::async_trait;
@@ -10,60 +10,61 @@ use tokio_util::compat::FuturesAsyncReadCompatExt;
 use tokio_util::io::ReaderStream;
 
 use super::etcd::Endpoints;
-use super::{Admin, Cluster};
-use crate::protocol::{MemberInfo, QuotaInfo};
+use super::{AdminClient, KubeconfigArgs};
+use tricorn_cluster::protocol::{MemberInfo, QuotaInfo};
 
-/// Which store is meant.
+/// The flags that select a store.
 #[derive(clap::Args)]
-pub struct Place {
+pub struct StoreTarget {
     #[command(flatten)]
-    cluster: Cluster,
+    cluster: KubeconfigArgs,
     #[command(flatten)]
     endpoints: Endpoints,
 }
 
-impl Place {
-    /// The way to it: by its endpoints if there are any, else through the Kubernetes API.
+impl StoreTarget {
+    /// Connects through the etcd API if `--endpoints` is given, and otherwise through the Kubernetes API.
     pub async fn admin(&self) -> Result<Box<dyn StoreAdmin>> {
-        if self.endpoints.are_named() {
+        if self.endpoints.is_set() {
             return Ok(Box::new(self.endpoints.admin().await?));
         }
         self.endpoints.check_unused()?;
-        self.cluster.path().map_err(|none| anyhow!("{none}; members of `tricorn etcd` are named with --endpoints"))?;
+        self.cluster.path().map_err(|error| anyhow!("{error}; for `tricorn etcd`, use --endpoints"))?;
         Ok(Box::new(self.cluster.admin().await?))
     }
 }
 
-/// A member is given by its name, or its id in hexadecimal.
+/// Operations on a store. A `member` argument is a name or a hexadecimal id.
 #[async_trait]
 pub trait StoreAdmin {
-    /// All members, learners too.
+    /// All members, including learners.
     async fn members(&self) -> Result<Vec<MemberInfo>>;
-    /// Adds a member that is still to be started; all that there are then.
+    /// Adds a member that has not started yet, and returns the new member list.
     async fn add(&self, name: &str, peer_urls: &[String], learner: bool) -> Result<Vec<MemberInfo>>;
-    /// Tells the group where a member is from now on.
+    /// Changes a member's peer URLs.
     async fn update(&self, member: &str, peer_urls: &[String]) -> Result<()>;
-    /// Lets a learner vote.
+    /// Promotes a learner to a voter.
     async fn promote(&self, member: &str) -> Result<()>;
-    /// Takes a member out of the group for good.
+    /// Removes a member permanently.
     async fn remove(&self, member: &str) -> Result<()>;
-    /// Returns once the member leads.
+    /// Transfers leadership, and returns once `member` is the leader.
     async fn move_leader(&self, member: &str) -> Result<()>;
-    /// The quota, after it has been set to `bytes` if there are any.
+    /// Sets the quota if `bytes` is given, and returns the current one.
     async fn quota(&self, bytes: Option<u64>) -> Result<QuotaInfo>;
-    /// A backup, in either form that `tricorn snapshot restore` reads.
+    /// Streams a snapshot, in Tricorn's format or etcd's.
     async fn snapshot(&self) -> Result<BoxStream<'_, Result<Bytes>>>;
 }
 
 #[async_trait]
-impl StoreAdmin for Admin {
+impl StoreAdmin for AdminClient {
     async fn members(&self) -> Result<Vec<MemberInfo>> {
         self.get("/members").await
     }
 
     async fn add(&self, name: &str, _: &[String], _: bool) -> Result<Vec<MemberInfo>> {
         bail!(
-            "a server adds itself: on its machine run `tricorn server --name {name} --join https://HOST:6443 --token-file FILE`, with a token of `tricorn token create --role server`"
+            "servers add themselves: on the new machine run `tricorn server --name {name} --join https://HOST:6443 --token-file FILE` \
+             with a token from `tricorn token create --role server`"
         );
     }
 
@@ -72,20 +73,20 @@ impl StoreAdmin for Admin {
     }
 
     async fn promote(&self, member: &str) -> Result<()> {
-        self.act(Method::POST, &format!("/members/{member}/promote")).await
+        self.send_empty(Method::POST, &format!("/members/{member}/promote")).await
     }
 
     async fn remove(&self, member: &str) -> Result<()> {
-        self.act(Method::DELETE, &format!("/members/{member}")).await
+        self.send_empty(Method::DELETE, &format!("/members/{member}")).await
     }
 
     async fn move_leader(&self, member: &str) -> Result<()> {
-        self.act(Method::POST, &format!("/members/{member}/lead")).await
+        self.send_empty(Method::POST, &format!("/members/{member}/lead")).await
     }
 
     async fn quota(&self, bytes: Option<u64>) -> Result<QuotaInfo> {
         if let Some(bytes) = bytes {
-            self.act(Method::PUT, &format!("/quota/{bytes}")).await?;
+            self.send_empty(Method::PUT, &format!("/quota/{bytes}")).await?;
         }
         self.get("/quota").await
     }

@@ -6,21 +6,21 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use ipnet::IpNet;
+use tricorn_cluster::protocol::NetworkSettings;
 use tricorn_dns::DnsConfig;
 use tricorn_kubelet::ResolvConf;
 
 use super::Config;
-use crate::open_files;
-use crate::protocol::Settings;
+use crate::process::open_files;
 
 const PORT: u16 = 53;
 /// The most TCP connections, and the most forwarded queries in flight, where the limit on open files allows it.
 const CAPACITY: usize = 1024;
-/// The address that clusters once got whatever their Service range was.
-const FORMER_DEFAULT: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 43, 0, 10));
+/// A cluster created by a release without built-in DNS has this address whatever its Service range is.
+const FIXED_DEFAULT_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 43, 0, 10));
 
 /// The settings of the DNS server. None if the cluster DNS address is that of a DNS server outside the cluster.
-pub fn config(agent: &Config, settings: &Settings) -> Result<Option<DnsConfig>> {
+pub fn config(agent: &Config, settings: &NetworkSettings) -> Result<Option<DnsConfig>> {
     let address: IpAddr = settings.cluster_dns.parse().context("read the cluster DNS address")?;
     let pods: IpNet = settings.cluster_cidr.parse().context("read the pod address range")?;
     let services: IpNet = settings.service_cidr.parse().context("read the Service address range")?;
@@ -39,16 +39,16 @@ pub fn config(agent: &Config, settings: &Settings) -> Result<Option<DnsConfig>> 
         domain: settings.cluster_domain.clone(),
         cluster_ranges: vec![pods, services],
         // A process on this node that does not choose its source address sends from the DNS address.
-        clients: vec![pods, address.into(), agent.node_ip.into(), IpAddr::from(Ipv4Addr::LOCALHOST).into()],
+        clients: vec![pods, address.into(), agent.join.node_ip.into(), IpAddr::from(Ipv4Addr::LOCALHOST).into()],
         nameservers: Arc::new(nameservers),
-        checkpoint: agent.data_dir.join("dns.json"),
-        capacity: open_files::connections(CAPACITY, 2),
+        checkpoint: agent.join.data_dir.join("dns.json"),
+        capacity: open_files::connection_limit(CAPACITY, 2),
     }))
 }
 
-/// Whether the node may take `address` for itself. It would lose its way to a machine that has the same one.
+/// Whether the node may assign `address` to itself. Doing so would cut it off from an outside machine with that address.
 fn may_claim(address: IpAddr, pods: IpNet, services: IpNet) -> bool {
-    services.contains(&address) || (address == FORMER_DEFAULT && !pods.contains(&address))
+    services.contains(&address) || (address == FIXED_DEFAULT_ADDRESS && !pods.contains(&address))
 }
 
 #[cfg(test)]

@@ -5,57 +5,57 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result};
 use clap::Subcommand;
+use tricorn_cluster::protocol::{MemberInfo, RotateCertificatesResponse};
 use tricorn_meta::Timestamp;
 
 use super::table::columns;
-use crate::admin::{Admin, Cluster};
-use crate::protocol::{MemberInfo, NewCertificates};
+use crate::admin::{AdminClient, KubeconfigArgs};
 
-/// Certificates of a server or worker. Both renew theirs by themselves, while they run.
+/// Check and rotate certificates. Servers and workers also renew theirs automatically
 #[derive(clap::Args)]
 #[command(
     arg_required_else_help = true,
-    after_help = "Examples:\n  tricorn certs check\n  tricorn certs check --data-dir ./tricorn-data/s1\n  tricorn certs rotate            all servers, one after the other\n  tricorn certs rotate s2 s3      only these"
+    after_help = "Examples:\n  tricorn certs check\n  tricorn certs check --data-dir ./tricorn-data/s1\n  tricorn certs rotate            all servers, one at a time\n  tricorn certs rotate s2 s3      only these servers"
 )]
 pub struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    action: Action,
 }
 
 #[derive(Subcommand)]
-enum Verb {
-    /// Show what each certificate is for and how long it is good
+enum Action {
+    /// Show the subject and remaining lifetime of each certificate
     Check {
         /// The data directory of a server or worker
         #[arg(long, env = "TRICORN_DATA_DIR", default_value = "/var/lib/tricorn")]
         data_dir: PathBuf,
     },
-    /// Give servers new keys and certificates at once, while they run
+    /// Replace the keys and certificates of running servers
     ///
-    /// They show the new ones to whoever connects from now on. Old ones, and kubeconfigs with them, stay good until they end. Workers keep
-    /// their keys, by which the cluster knows them, and renew their certificates by themselves. The cluster's authorities stay what they are.
+    /// New connections use the new certificates. The old ones, and kubeconfigs that contain them, stay valid until they expire. The
+    /// cluster's CAs do not change. Workers keep their keys, which identify them, and renew their certificates automatically.
     Rotate {
-        /// Names of servers; without any, all of them
+        /// Server names [default: all servers]
         servers: Vec<String>,
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: KubeconfigArgs,
     },
 }
 
 impl Args {
-    /// Does what the verb says.
+    /// Runs the subcommand.
     #[allow(clippy::print_stdout)]
     pub async fn run(self) -> Result<()> {
-        match self.verb {
-            Verb::Check { data_dir } => print!("{}", check(&data_dir.join("pki"))?),
-            Verb::Rotate { servers, cluster } => {
+        match self.action {
+            Action::Check { data_dir } => print!("{}", check(&data_dir.join("pki"))?),
+            Action::Rotate { servers, cluster } => {
                 let admin = cluster.admin().await?;
-                let servers = if servers.is_empty() { all(&admin).await? } else { servers };
+                let servers = if servers.is_empty() { server_names(&admin).await? } else { servers };
                 let mut left = servers.as_slice();
                 while let [server, later @ ..] = left {
-                    let rotated: Result<NewCertificates> = admin.post(&format!("/members/{server}/certificates"), &()).await;
-                    let end = Timestamp::from_seconds(rotated.with_context(|| stopped(server, later))?.expires);
-                    println!("{server} has new certificates, good until {end}");
+                    let rotated: Result<RotateCertificatesResponse> = admin.post(&format!("/members/{server}/certificates"), &()).await;
+                    let end = Timestamp::from_seconds(rotated.with_context(|| stopped_at(server, later))?.expires);
+                    println!("{server} has new certificates, valid until {end}");
                     left = later;
                 }
             }
@@ -64,14 +64,13 @@ impl Args {
     }
 }
 
-/// The servers' names.
-async fn all(admin: &Admin) -> Result<Vec<String>> {
+async fn server_names(admin: &AdminClient) -> Result<Vec<String>> {
     let members: Vec<MemberInfo> = admin.get("/members").await?;
     Ok(members.into_iter().map(|member| member.name).collect())
 }
 
-/// Where it ended, and who was not asked any more.
-fn stopped(server: &str, later: &[String]) -> String {
+/// Names the server that failed and those that were not tried.
+fn stopped_at(server: &str, later: &[String]) -> String {
     match later {
         [] => format!("stopped at {server}"),
         later => format!("stopped at {server}, before {}", later.join(", ")),
@@ -79,7 +78,8 @@ fn stopped(server: &str, later: &[String]) -> String {
 }
 
 fn check(pki: &Path) -> Result<String> {
-    let entries = std::fs::read_dir(pki).with_context(|| format!("look into {}: name a server's or worker's --data-dir", pki.display()))?;
+    let entries = std::fs::read_dir(pki)
+        .with_context(|| format!("read {}: --data-dir must be the data directory of a server or worker", pki.display()))?;
     let mut paths: Vec<PathBuf> =
         entries.flatten().map(|entry| entry.path()).filter(|path| path.extension().is_some_and(|x| x == "crt")).collect();
     paths.sort();
@@ -97,12 +97,12 @@ fn check(pki: &Path) -> Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::stopped;
+    use super::stopped_at;
 
     #[test]
-    fn whoever_reads_where_it_stopped_knows_who_is_left() {
+    fn the_error_names_the_remaining_servers() {
         let later = ["s2", "s3"].map(str::to_owned);
-        assert_eq!(stopped("s1", &later), "stopped at s1, before s2, s3");
-        assert_eq!(stopped("s3", &[]), "stopped at s3");
+        assert_eq!(stopped_at("s1", &later), "stopped at s1, before s2, s3");
+        assert_eq!(stopped_at("s3", &[]), "stopped at s3");
     }
 }

@@ -1,12 +1,10 @@
 //! `tricorn completion`.
 
 use anyhow::Result;
-use clap::CommandFactory;
+use clap::Command;
 use clap_complete::Shell;
 
-use crate::cli::Cli;
-
-/// Prints a script that completes tricorn's commands and flags in a shell.
+/// Print a shell completion script
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  tricorn completion bash > /etc/bash_completion.d/tricorn\n  source <(tricorn completion zsh)")]
 pub struct Args {
@@ -15,9 +13,9 @@ pub struct Args {
 }
 
 impl Args {
-    /// Prints it.
-    pub fn run(self) -> Result<()> {
-        clap_complete::generate(self.shell, &mut Cli::command(), "tricorn", &mut std::io::stdout());
+    /// Prints the script for the top-level `command`.
+    pub fn run(self, mut command: Command) -> Result<()> {
+        clap_complete::generate(self.shell, &mut command, "tricorn", &mut std::io::stdout());
         Ok(())
     }
 }

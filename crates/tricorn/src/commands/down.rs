@@ -8,11 +8,12 @@ use tricorn_testbed::{StateFile, clean, remove_data};
 
 use super::up::DataDir;
 
-/// Longer than the grace that hosts get.
-const DEADLINE: Duration = Duration::from_secs(90);
+/// Longer than the grace period of the hosts.
+const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Stops the cluster that `up` started. No process, namespace, mount, rule or control group of it is left, whatever
-/// happened before; its data stays.
+/// Stop the local cluster that `tricorn up` started
+///
+/// It removes all of the cluster's processes, namespaces, mounts, firewall rules and cgroups, even after a crash. The data is kept.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  tricorn down\n  tricorn down --data-dir /srv/tricorn --purge")]
 pub struct Args {
@@ -24,16 +25,16 @@ pub struct Args {
 }
 
 impl Args {
-    /// Asks the supervisor to end, and clears away what is left.
+    /// Stops the supervisor, and cleans up what remains.
     pub async fn run(self) -> Result<()> {
         let file = self.data_dir.file()?;
         if let Some(supervisor) = file.supervisor() {
             eprintln!("Taking the cluster down");
             supervisor.signal(Signal::SIGTERM);
-            if let Err(error) = supervisor.gone("end the supervising process", DEADLINE).await {
-                eprintln!("{error}: it is ended the hard way");
+            if let Err(error) = supervisor.gone("stop the supervising process", STOP_TIMEOUT).await {
+                eprintln!("{error}: sending SIGKILL");
                 supervisor.signal(Signal::SIGKILL);
-                supervisor.gone("kill the supervising process", DEADLINE).await?;
+                supervisor.gone("kill the supervising process", STOP_TIMEOUT).await?;
             }
         }
         clean(&file).await?;
@@ -45,9 +46,9 @@ impl Args {
     }
 }
 
-/// Deletes the data directory, if it is one of Tricorn's.
+/// Deletes the data directory of a local cluster.
 fn purge(file: &StateFile) -> Result<()> {
-    // Reading it proves that the directory holds a cluster, and not somebody's home.
+    // Reading the state file proves that the directory holds a cluster and not unrelated files.
     file.read()?;
     Ok(remove_data(file.dir())?)
 }

@@ -1,113 +1,115 @@
 //! `tricorn history`.
 
-mod changes;
-mod lines;
+mod fields;
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
 use serde_json::Value;
+use similar::TextDiff;
+use tricorn_cluster::protocol::{HistoryRequest, ObjectHistory, ObjectVersion};
 use tricorn_meta::Timestamp;
 use tricorn_meta::time::age;
 
 use super::table::columns;
-use crate::admin::Cluster;
-use crate::protocol::{HistoryWish, ObjectHistory, ObjectVersion};
+use crate::admin::KubeconfigArgs;
 
-/// What an object was before, who changed it and when, also when it was deleted.
+/// After this, a diff is still correct but may not be minimal.
+const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Show the earlier versions of an object, who changed it and when
 ///
-/// The store keeps the past until it is compacted, for an hour unless the servers were told otherwise. It is for administrators only: whoever
-/// has their kubeconfig sees what was in Secrets, too.
+/// It also works for deleted objects. The store keeps history until it is compacted, for an hour by default. Only administrators may use
+/// it, because it shows the earlier contents of Secrets too.
 #[derive(clap::Args)]
 #[command(
-    after_help = "Examples:\n  tricorn history deployment/web\n  tricorn history configmap/web -n shop --diff\n  tricorn history crowns.sea.example/mine -o json\n\nWHO is the field manager that changed something. Objects do not say who deletes them, or who only takes fields away."
+    after_help = "Examples:\n  tricorn history deployment/web\n  tricorn history configmap/web -n shop --diff\n  tricorn history widgets.example.com/mine -o json\n\nWHO is the field manager that made the change. It is not recorded for deletions, or for changes that only remove fields."
 )]
 pub struct Args {
-    /// The object, KIND/NAME
-    #[arg(value_parser = read_object)]
+    /// The object, as KIND/NAME
+    #[arg(value_parser = parse_object)]
     object: (String, String),
-    /// Its namespace
+    /// The object's namespace
     #[arg(short, long, default_value = "default")]
     namespace: String,
     /// Show the lines that changed from one version to the next
     #[arg(long, conflicts_with = "output")]
     diff: bool,
-    /// How many versions to show, the newest first
+    /// Number of versions to show, newest first
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..1000))]
     limit: u16,
     /// Print as JSON, with the whole object of each version
     #[arg(short, long, value_parser = ["json"])]
     output: Option<String>,
     #[command(flatten)]
-    cluster: Cluster,
+    cluster: KubeconfigArgs,
 }
 
-/// `KIND/NAME` as kind and name.
-fn read_object(text: &str) -> Result<(String, String), String> {
+fn parse_object(text: &str) -> Result<(String, String), String> {
     match text.split_once('/') {
         Some((kind, name)) if !kind.is_empty() && !name.is_empty() && !name.contains('/') => Ok((kind.to_owned(), name.to_owned())),
-        _ => Err("want KIND/NAME, such as deployment/web".to_owned()),
+        _ => Err("expected KIND/NAME, such as deployment/web".to_owned()),
     }
 }
 
 impl Args {
-    /// Asks the cluster, and returns when it has answered.
+    /// Fetches and prints the history.
     #[allow(clippy::print_stdout)]
     pub async fn run(self) -> Result<()> {
         let admin = self.cluster.admin().await?;
         let (kind, name) = self.object;
         let limit = usize::from(self.limit);
-        // What the oldest one has changed is told by the one before it.
-        let asked = if self.output.is_some() { limit } else { limit + 1 };
-        let wish = HistoryWish { kind, namespace: self.namespace, name, limit: asked };
-        let past: ObjectHistory = admin.post("/history", &wish).await?;
+        // One more version is needed to show what the oldest one changed.
+        let requested = if self.output.is_some() { limit } else { limit + 1 };
+        let request = HistoryRequest { kind, namespace: self.namespace, name, limit: requested };
+        let history: ObjectHistory = admin.post("/history", &request).await?;
         if self.output.is_some() {
-            println!("{}", serde_json::to_string(&past)?);
+            println!("{}", serde_json::to_string(&history)?);
             return Ok(());
         }
         let now = Timestamp::from(SystemTime::now());
-        let steps = steps(&past.versions);
-        let shown = steps.get(..limit).unwrap_or(&steps);
+        let all = changes_of(&history.versions);
+        let shown = all.get(..limit).unwrap_or(&all);
         if self.diff {
-            for step in shown {
-                println!("{}", step.diff(now)?);
+            for change in shown {
+                println!("{}", change.diff(now)?);
             }
         } else {
             print!("{}", table(shown, now));
         }
-        if shown.len() < steps.len() {
+        if shown.len() < all.len() {
             eprintln!("there are older versions: --limit shows more");
-        } else if past.more {
-            eprintln!("there are older versions, for which an answer has no room or the server no key");
-        } else if let Some(since) = &past.since {
-            eprintln!("nothing is kept from before {since}");
+        } else if history.more {
+            eprintln!("there are older versions, but they exceed the response size limit or their encryption key is gone");
+        } else if let Some(since) = &history.since {
+            eprintln!("history before {since} was compacted");
         }
         Ok(())
     }
 }
 
-static NOTHING: Value = Value::Null;
+static ABSENT: Value = Value::Null;
 
-/// A version, and the one that it took the place of, if that is known.
-struct Step<'a> {
+/// A version and its predecessor, if that is known.
+struct Change<'a> {
     version: &'a ObjectVersion,
     older: Option<&'a ObjectVersion>,
 }
 
-fn steps(versions: &[ObjectVersion]) -> Vec<Step<'_>> {
-    versions.iter().enumerate().map(|(at, version)| Step { version, older: versions.get(at + 1) }).collect()
+fn changes_of(versions: &[ObjectVersion]) -> Vec<Change<'_>> {
+    versions.iter().enumerate().map(|(at, version)| Change { version, older: versions.get(at + 1) }).collect()
 }
 
-fn table(steps: &[Step<'_>], now: Timestamp) -> String {
+fn table(all: &[Change<'_>], now: Timestamp) -> String {
     let mut rows = vec![["REVISION", "AGE", "EVENT", "WHO", "WHAT"].map(str::to_owned)];
-    rows.extend(steps.iter().map(|step| step.row(now)));
+    rows.extend(all.iter().map(|change| change.row(now)));
     columns(&rows)
 }
 
-impl Step<'_> {
-    /// The object before; null for nothing, none where that is not known.
+impl Change<'_> {
+    /// The object before the change: null if it did not exist, `None` if that is unknown.
     fn before(&self) -> Option<&Value> {
-        if self.version.created { Some(&NOTHING) } else { self.older?.object.as_ref() }
+        if self.version.created { Some(&ABSENT) } else { self.older?.object.as_ref() }
     }
 
     fn row(&self, now: Timestamp) -> [String; 5] {
@@ -115,25 +117,25 @@ impl Step<'_> {
         let (event, who, what) = match (&version.object, self.before()) {
             (None, _) => ("deleted", None, String::new()),
             (Some(object), Some(before)) if !version.created => {
-                let fields = changes::between(before, object);
-                ("changed", changes::writer(before, object, &fields), changes::summary(&fields))
+                let changed = fields::between(before, object);
+                ("changed", fields::writer(before, object, &changed), fields::summary(&changed))
             }
-            // All of it is new, or nobody knows what was there before.
+            // The object is new, or its previous version is unknown.
             (Some(object), _) => {
                 let event = if version.created { "created" } else { "changed" };
-                (event, changes::writer(&NOTHING, object, &[]), String::new())
+                (event, fields::writer(&ABSENT, object, &[]), String::new())
             }
         };
         let age = age(version.time.as_deref().unwrap_or_default(), now);
         [version.revision.to_string(), age, event.to_owned(), who.unwrap_or_else(|| "-".to_owned()), what]
     }
 
-    /// A line about it, and the lines that differ.
+    /// A summary line, followed by a unified diff.
     fn diff(&self, now: Timestamp) -> Result<String> {
         let title = format!("revision {}", self.row(now).join("  "));
         let title = title.trim_end();
-        let Some(before) = self.before() else { return Ok(format!("{title}\nwhat it was before is not known\n")) };
-        let hunks = lines::unified(&yaml(before)?, &yaml(self.version.object.as_ref().unwrap_or(&NOTHING))?);
+        let Some(before) = self.before() else { return Ok(format!("{title}\nthe previous version is not available\n")) };
+        let hunks = unified_diff(&yaml(before)?, &yaml(self.version.object.as_ref().unwrap_or(&ABSENT))?);
         let name = |version: Option<&ObjectVersion>| match version {
             Some(ObjectVersion { revision, object: Some(_), .. }) => format!("revision {revision}"),
             _ => "/dev/null".to_owned(),
@@ -143,20 +145,24 @@ impl Step<'_> {
     }
 }
 
-/// An object as people read it, without what changes with every write; nothing for null.
+/// The hunks of `diff -u`, without the file names.
+fn unified_diff(old: &str, new: &str) -> String {
+    TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(old, new).unified_diff().to_string()
+}
+
+/// An object as YAML, without the metadata that changes on every write. Empty for null.
 fn yaml(object: &Value) -> Result<String> {
-    if object.is_null() { Ok(String::new()) } else { Ok(serde_yaml_ng::to_string(&changes::plain(object))?) }
+    if object.is_null() { Ok(String::new()) } else { Ok(crate::yaml::to_string(&fields::normalized(object))?) }
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use serde_json::json;
 
     use super::*;
 
-    /// A ConfigMap of this colour, last changed by `manager` at this minute.
-    fn painted(revision: i64, colour: &str, manager: &str, minute: u32) -> ObjectVersion {
+    /// A ConfigMap with this colour, last changed by `manager` at this minute.
+    fn config_map(revision: i64, colour: &str, manager: &str, minute: u32) -> ObjectVersion {
         let time = format!("2026-05-01T10:{minute:02}:00Z");
         let entry = json!({"manager": manager, "operation": "Update", "time": time});
         let metadata = json!({"name": "web", "generation": revision, "managedFields": [entry]});
@@ -164,13 +170,13 @@ mod tests {
         ObjectVersion { revision, time: Some(time), created: false, object: Some(object) }
     }
 
-    /// Made, changed, deleted and made again. What is older is not known.
-    fn life() -> Vec<ObjectVersion> {
+    /// Created, changed, deleted and created again. Older versions are unknown.
+    fn versions() -> Vec<ObjectVersion> {
         vec![
-            ObjectVersion { created: true, ..painted(17, "green", "helm", 9) },
+            ObjectVersion { created: true, ..config_map(17, "green", "helm", 9) },
             ObjectVersion { revision: 15, time: None, created: false, object: None },
-            painted(12, "blue", "kubectl-edit", 5),
-            painted(7, "red", "kubectl-create", 0),
+            config_map(12, "blue", "kubectl-edit", 5),
+            config_map(7, "red", "kubectl-create", 0),
         ]
     }
 
@@ -183,15 +189,15 @@ mod tests {
         for (text, kind, name) in
             [("deploy/web", "deploy", "web"), ("crowns.sea.example/a", "crowns.sea.example", "a"), ("role/system:x", "role", "system:x")]
         {
-            assert_eq!(read_object(text), Ok((kind.to_owned(), name.to_owned())));
+            assert_eq!(parse_object(text), Ok((kind.to_owned(), name.to_owned())));
         }
         for text in ["", "web", "/web", "deploy/", "deploy/web/x"] {
-            assert!(read_object(text).unwrap_err().contains("KIND/NAME"), "{text}");
+            assert!(parse_object(text).unwrap_err().contains("KIND/NAME"), "{text}");
         }
     }
 
     #[test]
-    fn a_life_is_a_table() {
+    fn versions_are_shown_as_a_table() {
         let expected = "\
 REVISION   AGE         EVENT     WHO                       WHAT
 17         60s         created   helm (Update)
@@ -199,13 +205,13 @@ REVISION   AGE         EVENT     WHO                       WHAT
 12         5m          changed   kubectl-edit (Update)     data.colour
 7          10m         changed   kubectl-create (Update)
 ";
-        assert_eq!(table(&steps(&life()), now()), expected);
+        assert_eq!(table(&changes_of(&versions()), now()), expected);
     }
 
     #[test]
-    fn what_has_changed_is_shown_line_by_line() {
-        let life = life();
-        let told: Vec<_> = steps(&life).iter().map(|step| step.diff(now()).unwrap()).collect();
+    fn changes_are_shown_as_unified_diffs() {
+        let versions = versions();
+        let diffs: Vec<_> = changes_of(&versions).iter().map(|change| change.diff(now()).unwrap()).collect();
         let whole = |sign: char, colour: &str| {
             let text = format!("apiVersion: v1\ndata:\n  colour: {colour}\nkind: ConfigMap\nmetadata:\n  name: web\n");
             text.lines().map(|line| format!("{sign}{line}\n")).collect::<String>()
@@ -227,8 +233,8 @@ revision 12  5m  changed  kubectl-edit (Update)  data.colour
             format!("revision 17  60s  created  helm (Update)\n--- /dev/null\n+++ revision 17\n@@ -0,0 +1,6 @@\n{}", whole('+', "green")),
             format!("revision 15  <unknown>  deleted  -\n--- revision 12\n+++ /dev/null\n@@ -1,6 +0,0 @@\n{}", whole('-', "blue")),
             changed.to_owned(),
-            "revision 7  10m  changed  kubectl-create (Update)\nwhat it was before is not known\n".to_owned(),
+            "revision 7  10m  changed  kubectl-create (Update)\nthe previous version is not available\n".to_owned(),
         ];
-        assert_eq!(told, expected);
+        assert_eq!(diffs, expected);
     }
 }

@@ -10,21 +10,21 @@ use tricorn_testbed::{Delay, StateFile, cut, delay, exec_command, heal, kill, pa
 use super::status::hosts_table;
 use super::up::DataDir;
 
-/// Runs commands and injects faults on the hosts of a local cluster.
+/// Run commands and inject faults on the hosts of a local cluster
 #[derive(clap::Args)]
 #[command(
     arg_required_else_help = true,
-    after_help = "Examples:\n  tricorn host list\n  tricorn host exec s1 -- ip address\n  tricorn host kill s1 && tricorn host start s1\n  tricorn host cut s1            (from everyone)\n  tricorn host cut s1 w2         (from one other)\n  tricorn host heal"
+    after_help = "Examples:\n  tricorn host list\n  tricorn host exec s1 -- ip address\n  tricorn host kill s1 && tricorn host start s1\n  tricorn host cut s1            partition s1 from all hosts\n  tricorn host cut s1 w2         partition s1 from w2\n  tricorn host heal"
 )]
 pub struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    action: Action,
     #[command(flatten)]
     data_dir: DataDir,
 }
 
 #[derive(Subcommand)]
-enum Verb {
+enum Action {
     /// List the hosts
     List {
         /// Print as JSON
@@ -39,129 +39,129 @@ enum Verb {
         #[arg(last = true, required = true)]
         command: Vec<String>,
     },
-    /// Take hosts away at once, as a power cut would
+    /// Kill hosts immediately, as in a power failure
     Kill {
         /// The hosts
         #[arg(required = true)]
         names: Vec<String>,
     },
-    /// Stop hosts in an orderly way
+    /// Stop hosts gracefully
     Stop {
         /// The hosts
         #[arg(required = true)]
         names: Vec<String>,
-        /// How long each may take, in seconds
+        /// Grace period for each host, in seconds
         #[arg(long, default_value_t = 20)]
         grace: u64,
     },
-    /// Power hosts on
+    /// Start stopped hosts
     Start {
         /// The hosts
         #[arg(required = true)]
         names: Vec<String>,
     },
-    /// Stop hosts in an orderly way and power them on again
+    /// Stop hosts gracefully and start them again
     Restart {
         /// The hosts
         #[arg(required = true)]
         names: Vec<String>,
-        /// How long each may take to stop, in seconds
+        /// Grace period for each host, in seconds
         #[arg(long, default_value_t = 20)]
         grace: u64,
     },
-    /// Stop every process of hosts in its tracks
+    /// Freeze all processes of hosts
     Pause {
         /// The hosts
         #[arg(required = true)]
         names: Vec<String>,
     },
-    /// Let paused hosts go on
+    /// Resume paused hosts
     Resume {
         /// The hosts
         #[arg(required = true)]
         names: Vec<String>,
     },
-    /// Cut a host's link to another, or to everyone: packets vanish
+    /// Partition a host from another host or from all: packets are dropped
     Cut {
         /// The host
         name: String,
-        /// The other host; by default all of the network
+        /// The other host [default: all hosts]
         peer: Option<String>,
     },
-    /// End cuts and delays: of one host, between two, or all
+    /// Remove partitions and delays: of one host, between two hosts, or all
     Heal {
         /// The host
         name: Option<String>,
         /// The other host
         peer: Option<String>,
     },
-    /// Delay each packet on its way to a host
+    /// Delay all packets to a host
     Delay {
         /// The host
         name: String,
-        /// Milliseconds; 0 ends it
+        /// Delay in milliseconds; 0 removes it
         millis: u64,
-        /// Milliseconds more, at most, drawn for each packet
+        /// Maximum random extra delay per packet, in milliseconds
         #[arg(long, default_value_t = 0)]
         jitter: u64,
     },
 }
 
 impl Args {
-    /// Does what the verb says.
+    /// Runs the subcommand.
     pub async fn run(self) -> Result<()> {
         let file = self.data_dir.file()?;
-        match self.verb {
-            Verb::List { output } => list(&file, output.is_some()).await,
-            Verb::Exec { name, command } => {
-                // Taking this process' place leaves terminal, signals and exit code to the command.
+        match self.action {
+            Action::List { output } => list(&file, output.is_some()).await,
+            Action::Exec { name, command } => {
+                // `exec` gives the command the terminal, the signals and the exit code.
                 Err(anyhow!(exec_command(&file, &name, &command)?.as_std_mut().exec()).context(format!("run on {name}")))
             }
-            Verb::Kill { names } => {
+            Action::Kill { names } => {
                 for name in names {
                     kill(&file, &name).await?;
                     eprintln!("{name} killed");
                 }
                 Ok(())
             }
-            Verb::Stop { names, grace } => {
+            Action::Stop { names, grace } => {
                 for name in names {
                     stop(&file, &name, Duration::from_secs(grace)).await?;
                     eprintln!("{name} stopped");
                 }
                 Ok(())
             }
-            Verb::Start { names } => {
+            Action::Start { names } => {
                 for name in names {
                     start(&file, &name).await?;
                     eprintln!("{name} started");
                 }
                 Ok(())
             }
-            Verb::Restart { names, grace } => {
+            Action::Restart { names, grace } => {
                 for name in names {
                     restart(&file, &name, Duration::from_secs(grace)).await?;
                     eprintln!("{name} restarted");
                 }
                 Ok(())
             }
-            Verb::Pause { names } => {
+            Action::Pause { names } => {
                 for name in names {
                     pause(&file, &name)?;
                     eprintln!("{name} paused");
                 }
                 Ok(())
             }
-            Verb::Resume { names } => {
+            Action::Resume { names } => {
                 for name in names {
                     resume(&file, &name)?;
                     eprintln!("{name} resumed");
                 }
                 Ok(())
             }
-            Verb::Cut { name, peer } => Ok(cut(&file, &name, peer.as_deref()).await?),
-            Verb::Heal { name, peer } => Ok(heal(&file, name.as_deref(), peer.as_deref()).await?),
-            Verb::Delay { name, millis, jitter } => Ok(delay(&file, &name, Delay { ms: millis, jitter_ms: jitter }).await?),
+            Action::Cut { name, peer } => Ok(cut(&file, &name, peer.as_deref()).await?),
+            Action::Heal { name, peer } => Ok(heal(&file, name.as_deref(), peer.as_deref()).await?),
+            Action::Delay { name, millis, jitter } => Ok(delay(&file, &name, Delay { ms: millis, jitter_ms: jitter }).await?),
         }
     }
 }

@@ -9,7 +9,7 @@ use clap::Subcommand;
 use tricorn_kubelet::images;
 use tricorn_testbed::StateFile;
 
-/// Import, list and remove the container images of workers.
+/// Import, list and remove the container images of workers
 #[derive(clap::Args)]
 #[command(
     arg_required_else_help = true,
@@ -20,11 +20,11 @@ pub struct Args {
     #[arg(long, global = true, env = "TRICORN_DATA_DIR", default_value = "./tricorn-data")]
     data_dir: PathBuf,
     #[command(subcommand)]
-    verb: Verb,
+    action: Action,
 }
 
 #[derive(Subcommand)]
-enum Verb {
+enum Action {
     /// Import OCI layouts or docker archives, plain or gzip-compressed
     Import {
         /// The archives
@@ -47,13 +47,13 @@ enum Verb {
 type Worker = (String, PathBuf);
 
 impl Args {
-    /// Does what the verb says.
+    /// Runs the subcommand.
     pub async fn run(self) -> Result<()> {
         let workers = workers(&self.data_dir)?;
-        match self.verb {
-            Verb::Import { files } => import(&workers, &files).await,
-            Verb::List => list(&workers).await,
-            Verb::Remove { images } => remove(&workers, &images).await,
+        match self.action {
+            Action::Import { files } => import(&workers, &files).await,
+            Action::List => list(&workers).await,
+            Action::Remove { images } => remove(&workers, &images).await,
         }
     }
 }
@@ -91,7 +91,7 @@ async fn list(workers: &[Worker]) -> Result<()> {
     if errors.is_empty() { Ok(()) } else { bail!(errors.join("\n")) }
 }
 
-/// Goes on after a failure, so that one stopped worker or one image in use does not keep the others.
+/// Continues after a failure, so that one stopped worker or one image in use does not block the rest.
 #[allow(clippy::print_stdout)]
 async fn remove(workers: &[Worker], names: &[String]) -> Result<()> {
     let mut errors = Vec::new();
@@ -111,7 +111,7 @@ async fn remove(workers: &[Worker], names: &[String]) -> Result<()> {
     if errors.is_empty() { Ok(()) } else { bail!(errors.join("\n")) }
 }
 
-/// The workers of a cluster of `up`, or the one whose directory it is, each with its containerd's socket.
+/// The worker that owns `data_dir`, or all workers of the local cluster in it.
 fn workers(data_dir: &Path) -> Result<Vec<Worker>> {
     let socket = |dir: &Path| dir.join("agent/containerd/c.sock");
     if socket(data_dir).exists() {

@@ -2,21 +2,22 @@
 
 use anyhow::{Context, Result};
 
-use crate::admin::Cluster;
+use crate::admin::KubeconfigArgs;
+use crate::yaml;
 
-/// Prints an administrator's kubeconfig. Whoever holds it may do anything in the cluster.
+/// Print the administrator's kubeconfig, which grants full access to the cluster
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  tricorn kubeconfig > ~/.kube/config\n  tricorn kubeconfig --server https://api.example.org:6443")]
 pub struct Args {
     #[command(flatten)]
-    cluster: Cluster,
-    /// The server's URL in it, for use from elsewhere
+    cluster: KubeconfigArgs,
+    /// Replace the server URL, for use from another machine
     #[arg(long)]
     server: Option<String>,
 }
 
 impl Args {
-    /// Prints it.
+    /// Prints the kubeconfig.
     #[allow(clippy::print_stdout)]
     pub async fn run(self) -> Result<()> {
         let path = self.cluster.path()?;
@@ -25,14 +26,14 @@ impl Args {
             print!("{text}");
             return Ok(());
         };
-        let mut config: serde_yaml_ng::Value = serde_yaml_ng::from_str(&text).with_context(|| format!("read {}", path.display()))?;
-        let clusters = config.get_mut("clusters").and_then(|clusters| clusters.as_sequence_mut());
+        let mut config = yaml::mapping(&text).with_context(|| format!("read {}", path.display()))?;
+        let clusters = config.get_mut("clusters").and_then(|clusters| clusters.as_array_mut());
         for cluster in clusters.into_iter().flatten() {
-            if let Some(cluster) = cluster.get_mut("cluster").and_then(|cluster| cluster.as_mapping_mut()) {
+            if let Some(cluster) = cluster.get_mut("cluster").and_then(|cluster| cluster.as_object_mut()) {
                 cluster.insert("server".into(), server.clone().into());
             }
         }
-        print!("{}", serde_yaml_ng::to_string(&config)?);
+        print!("{}", yaml::to_string(&config)?);
         Ok(())
     }
 }

@@ -2,34 +2,34 @@
 
 use anyhow::Result;
 
-use crate::admin::Place;
+use crate::admin::StoreTarget;
 
-/// How many bytes the store may take on each member: shown, or changed while the cluster runs.
+/// Show or change the store's size limit on a running cluster
 #[derive(clap::Args)]
 #[command(
-    after_help = "Examples:\n  tricorn quota                   what it is, and what is used\n  tricorn quota 8589934592        8 GiB from now on; alarms about space are taken back\n  tricorn quota 0                 no bound\n  tricorn quota --endpoints http://127.0.0.1:2379"
+    after_help = "Examples:\n  tricorn quota                   show the quota and the usage\n  tricorn quota 8589934592        set it to 8 GiB, and clear NOSPACE alarms\n  tricorn quota 0                 remove the limit\n  tricorn quota --endpoints http://127.0.0.1:2379"
 )]
 pub struct Args {
-    /// The new quota in bytes; 0 for no bound
+    /// The new quota of each member in bytes; 0 for no limit
     bytes: Option<u64>,
     /// Print as JSON
     #[arg(short, long, value_parser = ["json"])]
     output: Option<String>,
     #[command(flatten)]
-    place: Place,
+    target: StoreTarget,
 }
 
 impl Args {
-    /// Asks the cluster.
+    /// Sets the quota if one is given, and prints it.
     #[allow(clippy::print_stdout)]
     pub async fn run(self) -> Result<()> {
-        let now = self.place.admin().await?.quota(self.bytes).await?;
+        let quota = self.target.admin().await?.quota(self.bytes).await?;
         match self.output {
-            Some(_) => println!("{}", serde_json::to_string(&now)?),
-            None if now.bytes == 0 => println!("{} bytes used, no bound", now.used),
-            None => println!("{} of {} bytes used", now.used, now.bytes),
+            Some(_) => println!("{}", serde_json::to_string(&quota)?),
+            None if quota.bytes == 0 => println!("{} bytes used, no limit", quota.used),
+            None => println!("{} of {} bytes used", quota.used, quota.bytes),
         }
-        for alarm in now.alarms {
+        for alarm in quota.alarms {
             eprintln!("alarm: {alarm}");
         }
         Ok(())

@@ -1,20 +1,20 @@
 //! `tricorn snapshot`.
 
-use std::fs::File;
-use std::io::{BufReader, Write};
-use std::os::unix::fs::OpenOptionsExt;
+mod restore;
+
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::Result;
 use clap::Subcommand;
 use futures::TryStreamExt;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
-use tricorn_store::{SnapshotInfo, inspect, inspect_etcd, is_etcd};
+use tricorn_cluster::backup::{self, SnapshotFile};
+use tricorn_store::SnapshotInfo;
 
-use crate::admin::Place;
+use crate::admin::StoreTarget;
 
-/// Backups of the whole store, checked when they are written and when they are read.
+/// Save, verify and restore snapshots of the store
 #[derive(clap::Args)]
 #[command(
     arg_required_else_help = true,
@@ -22,42 +22,42 @@ use crate::admin::Place;
 )]
 pub struct Args {
     #[command(flatten)]
-    place: Place,
+    target: StoreTarget,
     #[command(subcommand)]
-    verb: Verb,
+    action: Action,
 }
 
 #[derive(Subcommand)]
-enum Verb {
-    /// Save the store's state to a new file; through --endpoints, as a database of etcd's
+enum Action {
+    /// Save a snapshot to a new file. With --endpoints, the file is an etcd database
     Save {
-        /// The file
+        /// The file to create
         file: PathBuf,
     },
-    /// Check a snapshot, and show what is in it
+    /// Verify a snapshot, and show what it contains
     Status {
-        /// The file
+        /// The snapshot file
         file: PathBuf,
         /// Print as JSON
         #[arg(short, long, value_parser = ["json"])]
         output: Option<String>,
     },
-    /// Make a data directory from a snapshot, Tricorn's or another etcd's
-    Restore(super::restore::Args),
+    /// Create a data directory from a snapshot of Tricorn or etcd
+    Restore(restore::Args),
 }
 
 impl Args {
-    /// Does what the verb says.
+    /// Runs the subcommand.
     #[allow(clippy::print_stdout)]
     pub async fn run(self) -> Result<()> {
-        match self.verb {
-            Verb::Save { file } => {
-                let info = save(&self.place, &file).await?;
+        match self.action {
+            Action::Save { file } => {
+                let info = save(&self.target, &file).await?;
                 eprintln!("saved revision {} ({} bytes) to {}", info.revision, info.bytes, file.display());
                 Ok(())
             }
-            Verb::Status { file, output } => {
-                let info = look(&file, false)?;
+            Action::Status { file, output } => {
+                let info = SnapshotFile { path: &file, skip_hash_check: false }.verify()?;
                 let (cluster, members) = (format!("{:x}", info.cluster_id), &info.members);
                 match output {
                     Some(_) => println!(
@@ -65,7 +65,7 @@ impl Args {
                         json!({"cluster": cluster, "revision": info.revision, "applied": info.applied_index, "rows": info.rows, "bytes": info.bytes, "members": members})
                     ),
                     None => println!(
-                        "whole and sound\ncluster   {cluster}\nrevision  {}\napplied   {}\nrows      {}\nbytes     {}\nmembers   {}",
+                        "the snapshot is valid\ncluster   {cluster}\nrevision  {}\napplied   {}\nrows      {}\nbytes     {}\nmembers   {}",
                         info.revision,
                         info.applied_index,
                         info.rows,
@@ -75,45 +75,17 @@ impl Args {
                 }
                 Ok(())
             }
-            Verb::Restore(restore) => restore.run(),
+            Action::Restore(restore) => restore.run(),
         }
     }
 }
 
-/// Reads a snapshot to its end; `copied`: it is a database file of etcd's that never had a checksum.
-pub fn look(file: &Path, copied: bool) -> Result<SnapshotInfo> {
-    let opened = File::open(file).with_context(|| format!("open {}", file.display()))?;
-    let info = if is_etcd(&opened)? { inspect_etcd(&opened, copied) } else { inspect(BufReader::new(opened)) };
-    info.with_context(|| format!("read {}", file.display()))
-}
-
-/// Writes beside the file, checks, and only then gives it its name.
-async fn save(place: &Place, file: &Path) -> Result<SnapshotInfo> {
-    if file.exists() {
-        bail!("{} is there already: choose another name, or delete it", file.display());
-    }
-    let mut part = file.to_owned();
-    part.as_mut_os_string().push(format!(".part{}", std::process::id()));
-    let admin = place.admin().await?;
-    let mut pieces = admin.snapshot().await?;
+async fn save(target: &StoreTarget, file: &Path) -> Result<SnapshotInfo> {
+    backup::check_destination(file)?;
+    let admin = target.admin().await?;
+    let chunks = admin.snapshot().await?;
     let progress = ProgressBar::new_spinner().with_style(ProgressStyle::with_template("{spinner:.cyan} {bytes}, {bytes_per_sec}")?);
-    let result = async {
-        // A file that is there already may be somebody else's to read.
-        let mut out = File::options().write(true).create_new(true).mode(0o600).open(&part).context("open it")?;
-        while let Some(piece) = pieces.try_next().await.context("receive the snapshot")? {
-            out.write_all(&piece).context("write it")?;
-            progress.inc(piece.len() as u64);
-        }
-        out.sync_all().context("make it durable")?;
-        let info = look(&part, false)?;
-        std::fs::rename(&part, file).context("give it its name")?;
-        File::open(std::path::absolute(file)?.with_file_name(".")).and_then(|dir| dir.sync_all()).context("make its name durable")?;
-        Ok(info)
-    };
-    let result: Result<SnapshotInfo> = result.await;
+    let result = backup::save(chunks.inspect_ok(|chunk| progress.inc(chunk.len() as u64)), file).await;
     progress.finish_and_clear();
-    if result.is_err() {
-        let _ = std::fs::remove_file(&part);
-    }
-    result.with_context(|| format!("save a snapshot to {}", file.display()))
+    result
 }

@@ -6,7 +6,7 @@ use tricorn_testbed::{HostStatus, Role, Status, status};
 use super::table::columns;
 use super::up::DataDir;
 
-/// Shows the cluster that `up` started: its hosts, leader, term, applied index and health.
+/// Show the hosts, leader and health of the local cluster that `tricorn up` started
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  tricorn status\n  tricorn status -o json --data-dir /srv/tricorn")]
 pub struct Args {
@@ -18,20 +18,20 @@ pub struct Args {
 }
 
 impl Args {
-    /// Asks every server and prints.
+    /// Queries every server, and prints the result.
     #[allow(clippy::print_stdout)]
     pub async fn run(self) -> Result<()> {
         let status = status(&self.data_dir.file()?).await?;
         if self.output.is_some() {
             println!("{}", serde_json::to_string(&status)?);
         } else {
-            print!("{}", human(&status));
+            print!("{}", to_text(&status));
         }
         Ok(())
     }
 }
 
-fn human(status: &Status) -> String {
+fn to_text(status: &Status) -> String {
     let health = if status.healthy { "healthy" } else { "not healthy" };
     let leader = status.leader.as_deref().unwrap_or("none");
     let mut text = format!("Cluster {health} · leader {leader} · term {} · revision {}\n\n", status.term, status.revision);
@@ -39,7 +39,7 @@ fn human(status: &Status) -> String {
     text
 }
 
-/// The hosts, one a line.
+/// A table with one row for each host.
 pub fn hosts_table(hosts: &[HostStatus]) -> String {
     let mut rows = vec![["NAME", "ROLE", "ADDRESS", "STATE", "APPLIED", "MEMORY", "PID"].map(str::to_owned)];
     let dash = || "-".to_owned();

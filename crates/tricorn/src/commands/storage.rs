@@ -11,58 +11,57 @@ use serde_json::json;
 use tricorn_meta::gvk::qualify;
 use tricorn_meta::json::{flag, list};
 
-use crate::admin::Cluster;
+use crate::admin::KubeconfigArgs;
 
-/// Objects are listed so many at a time, and so many of them are written at once.
-const PAGE: u32 = 500;
-const AT_ONCE: usize = 16;
+const PAGE_SIZE: u32 = 500;
+const CONCURRENT_WRITES: usize = 16;
 
-/// The form in which objects are stored.
+/// Manage how objects are stored
 #[derive(clap::Args)]
 #[command(
     arg_required_else_help = true,
-    after_help = "Examples:\n  tricorn storage migrate secrets              after a new key has become the first\n  tricorn storage migrate crowns.sea.example   after a custom kind has got another storage version\n  tricorn storage migrate                      everything"
+    after_help = "Examples:\n  tricorn storage migrate secrets              after changing the encryption key\n  tricorn storage migrate widgets.example.com  after changing the storage version of a CRD\n  tricorn storage migrate                      all resources"
 )]
 pub struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    action: Action,
 }
 
 #[derive(Subcommand)]
-enum Verb {
-    /// Write again the objects that are stored under an older key or in an older version
+enum Action {
+    /// Rewrite objects that are stored with an old encryption key or in an old version
     ///
-    /// Others are left as they are, so that it can be run again after it has failed. When all objects of a custom kind have been looked at, its
-    /// definition's status.storedVersions is set to the storage version alone.
+    /// Other objects are not changed, so it is safe to run again after a failure. When all objects of a custom resource are done, the
+    /// status.storedVersions of its definition is set to the storage version alone.
     Migrate {
-        /// Resources, such as secrets or deployments.apps; without any, all
+        /// Resources, such as secrets or deployments.apps [default: all]
         resources: Vec<String>,
         /// Print as JSON
         #[arg(short, long, value_parser = ["json"])]
         output: Option<String>,
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: KubeconfigArgs,
     },
 }
 
-/// What became of the objects of one resource.
+/// The result for one resource.
 #[derive(Default, Serialize)]
 struct Migrated {
     resource: String,
     objects: u64,
-    /// Those whose resourceVersion has changed meanwhile.
+    /// The objects whose resourceVersion changed.
     rewritten: u64,
     failed: u64,
 }
 
 impl Args {
-    /// Does what the verb says.
+    /// Runs the migration.
     #[allow(clippy::print_stdout)]
     pub async fn run(self) -> Result<()> {
-        let Verb::Migrate { resources, output, cluster } = self.verb;
+        let Action::Migrate { resources, output, cluster } = self.action;
         let client = cluster.admin().await?.client;
         let mut all = Vec::new();
-        for resource in chosen(&client, &resources).await? {
+        for resource in select_resources(&client, &resources).await? {
             let done = migrate(&client, &resource).await.with_context(|| format!("migrate {}", name(&resource)))?;
             if output.is_none() && (done.objects > 0 || !resources.is_empty()) {
                 println!("{}: {} of {} objects rewritten", done.resource, done.rewritten, done.objects);
@@ -75,13 +74,16 @@ impl Args {
         if resources.is_empty() {
             let defined = definitions(&client).list_metadata(&ListParams::default()).await?;
             if let Some(missed) = defined.iter().map(ResourceExt::name_any).find(|name| all.iter().all(|done| done.resource != *name)) {
-                bail!("{missed} is served in no version, so that its objects may still need their old key: serve one, and run this again");
+                bail!("{missed} has no served version, so its objects may still need their old key: serve a version, and run this again");
             }
         }
         match all.iter().map(|done| done.failed).sum::<u64>() {
             0 => Ok(()),
             failed => {
-                bail!("{failed} objects could not be written, and may still need their old key or version: see to them, and run this again")
+                bail!(
+                    "{failed} objects could not be rewritten and may still need their old key or version: fix the errors above, and run \
+                     this again"
+                )
             }
         }
     }
@@ -91,14 +93,15 @@ fn name(resource: &ApiResource) -> String {
     qualify(&resource.plural, &resource.group)
 }
 
-/// The stored resources of these names; all, if there is none.
-async fn chosen(client: &Client, names: &[String]) -> Result<Vec<ApiResource>> {
-    // The events of that group are those of the core group.
-    let discovery = Discovery::new(client.clone()).exclude(&["events.k8s.io"]).run().await.context("ask which resources there are")?;
+/// The stored resources with these names, or all if `names` is empty.
+async fn select_resources(client: &Client, names: &[String]) -> Result<Vec<ApiResource>> {
+    // That group serves the same objects as the core group's events.
+    let discovery = Discovery::new(client.clone()).exclude(&["events.k8s.io"]).run().await.context("discover the API resources")?;
     let served = discovery.groups().flat_map(|group| group.resources_by_stability());
-    let mut stored: Vec<_> = served.filter(|(_, can)| can.supports_operation("patch")).map(|(resource, _)| resource).collect();
+    let mut stored: Vec<_> =
+        served.filter(|(_, capabilities)| capabilities.supports_operation("patch")).map(|(resource, _)| resource).collect();
     if let Some(unknown) = names.iter().find(|wanted| !stored.iter().any(|resource| name(resource) == **wanted)) {
-        bail!("there is no stored resource {unknown}: `kubectl api-resources -o name` lists what there is");
+        bail!("unknown stored resource {unknown}: `kubectl api-resources -o name` lists the resources");
     }
     stored.retain(|resource| names.is_empty() || names.contains(&name(resource)));
     stored.sort_by_key(name);
@@ -113,16 +116,18 @@ async fn migrate(client: &Client, resource: &ApiResource) -> Result<Migrated> {
     let definitions = definitions(client);
     let mut done = Migrated { resource: name(resource), ..Migrated::default() };
     let definition = definitions.get_opt(&done.resource).await?;
-    let (progress, mut page) = (ProgressBar::new_spinner(), ListParams::default().limit(PAGE));
+    let (progress, mut page) = (ProgressBar::new_spinner(), ListParams::default().limit(PAGE_SIZE));
     loop {
         let listed = match Api::<DynamicObject>::all_with(client.clone(), resource).list_metadata(&page).await {
             Ok(listed) => listed,
             Err(error) => {
-                page.continue_token = Some(going_on(&error).filter(|token| page.continue_token.as_ref() != Some(token)).ok_or(error)?);
+                page.continue_token =
+                    Some(continue_after_expiry(&error).filter(|token| page.continue_token.as_ref() != Some(token)).ok_or(error)?);
                 continue;
             }
         };
-        let mut touching = stream::iter(&listed.items).map(|object| touch(client, resource, &object.metadata)).buffer_unordered(AT_ONCE);
+        let mut touching =
+            stream::iter(&listed.items).map(|object| touch(client, resource, &object.metadata)).buffer_unordered(CONCURRENT_WRITES);
         while let Some(touched) = touching.next().await {
             done.objects += 1;
             done.rewritten += u64::from(matches!(touched, Ok(true)));
@@ -141,7 +146,7 @@ async fn migrate(client: &Client, resource: &ApiResource) -> Result<Migrated> {
     if let Some(definition) = definition.filter(|_| done.failed == 0) {
         let storage =
             list(&definition.data, "spec.versions").iter().filter(|version| flag(version, "storage")).map(|version| &version["name"]);
-        // This is refused if the definition has changed meanwhile.
+        // The resourceVersion makes this fail if the definition has changed in the meantime.
         let patch =
             json!({"metadata": {"resourceVersion": definition.resource_version()}, "status": {"storedVersions": Vec::from_iter(storage)}});
         definitions.patch_status(&done.resource, &PatchParams::default(), &Patch::Merge(patch)).await.context("set storedVersions")?;
@@ -149,13 +154,13 @@ async fn migrate(client: &Client, resource: &ApiResource) -> Result<Migrated> {
     Ok(done)
 }
 
-/// Many objects take longer than history is kept. The refusal then has a token for the rest as it is now, which serves as well.
-fn going_on(error: &kube::Error) -> Option<String> {
+/// A long migration can outlast the store's history. The 410 response then has a token that continues at the current revision.
+fn continue_after_expiry(error: &kube::Error) -> Option<String> {
     let kube::Error::Api(status) = error else { return None };
     status.metadata.as_ref()?.continue_.clone().filter(|token| status.code == 410 && !token.is_empty())
 }
 
-/// A patch that changes nothing has the server store an object anew if its form is out of date. Answers whether it was written.
+/// Sends an empty patch, which makes the server rewrite the object if its stored form is outdated. Returns whether it was rewritten.
 async fn touch(client: &Client, resource: &ApiResource, listed: &kube::api::ObjectMeta) -> Result<bool> {
     let (api, name): (Api<DynamicObject>, _) = match (&listed.namespace, listed.name.as_deref().unwrap_or_default()) {
         (Some(namespace), name) => (Api::namespaced_with(client.clone(), namespace, resource), name),
@@ -170,13 +175,11 @@ async fn touch(client: &Client, resource: &ApiResource, listed: &kube::api::Obje
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use http::{Method, StatusCode, Uri};
 
-    /// A migration that took longer than history is kept failed, and began with the first page again.
     #[tokio::test]
-    async fn all_pages_are_gone_through_though_their_revision_is_compacted() {
+    async fn paging_continues_after_a_compaction() {
         let server = async |method: Method, uri: Uri| {
             let object = |name: &str, version: &str| json!({"metadata": {"name": name, "resourceVersion": version}});
             let page = |name: &str, token: &str| json!({"metadata": {"continue": token}, "items": [object(name, "1")]});

@@ -1,6 +1,6 @@
-//! Columns for people.
+//! Text tables.
 
-/// Rows with their columns under each other; the first row is the heading.
+/// Formats `rows` in aligned columns. The first row is the header.
 pub fn columns<const N: usize>(rows: &[[String; N]]) -> String {
     let mut widths = [0; N];
     for row in rows {
@@ -20,7 +20,7 @@ mod tests {
     use super::columns;
 
     #[test]
-    fn columns_stand_under_each_other() {
+    fn columns_are_aligned() {
         let rows = [["NAME", "ROLE"], ["s1", "server"]].map(|row| row.map(str::to_owned));
         assert_eq!(columns(&rows), "NAME   ROLE\ns1     server\n");
     }

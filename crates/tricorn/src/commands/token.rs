@@ -3,35 +3,35 @@
 use anyhow::Result;
 use clap::Subcommand;
 use http::Method;
+use tricorn_cluster::protocol::{CreateTokenRequest, CreateTokenResponse, TokenInfo};
 
 use super::table::columns;
-use crate::admin::Cluster;
-use crate::protocol::{CreateToken, NewToken, TokenInfo};
+use crate::admin::KubeconfigArgs;
 
-/// Join tokens: what a new server or worker is told, so that it finds the right cluster and may enter it.
+/// Manage the tokens with which servers and workers join the cluster
 #[derive(clap::Args)]
 #[command(
     arg_required_else_help = true,
-    after_help = "Examples:\n  tricorn token create                              a worker's, good for a day\n  tricorn token create --role server --ttl 15m\n  tricorn token list\n  tricorn token delete 1f3a5c7e9b"
+    after_help = "Examples:\n  tricorn token create                              for a worker, valid for a day\n  tricorn token create --role server --ttl 15m\n  tricorn token list\n  tricorn token delete 1f3a5c7e9b"
 )]
 pub struct Args {
     #[command(flatten)]
-    cluster: Cluster,
+    cluster: KubeconfigArgs,
     #[command(subcommand)]
-    verb: Verb,
+    action: Action,
 }
 
 #[derive(Subcommand)]
-enum Verb {
-    /// Make a token, and print it
+enum Action {
+    /// Create a token and print it
     Create {
-        /// What its bearer may join as
+        /// The role in which its holder may join
         #[arg(long, default_value = "agent", value_parser = ["agent", "server"])]
         role: String,
-        /// How long it is good for, such as 30m, 24h or 7d; 0 for ever
-        #[arg(long, default_value = "24h", value_parser = read_duration)]
+        /// Lifetime, such as 30m, 24h or 7d; 0 for no expiry
+        #[arg(long, default_value = "24h", value_parser = parse_ttl)]
         ttl: i64,
-        /// What it is for
+        /// A note about its purpose
         #[arg(long, default_value = "")]
         description: String,
         /// Print as JSON
@@ -44,38 +44,38 @@ enum Verb {
         #[arg(short, long, value_parser = ["json"])]
         output: Option<String>,
     },
-    /// Take tokens back
+    /// Delete tokens
     Delete {
-        /// The tokens' ids
+        /// Token ids
         #[arg(required = true)]
         ids: Vec<String>,
     },
 }
 
 impl Args {
-    /// Asks the cluster.
+    /// Runs the subcommand.
     #[allow(clippy::print_stdout)]
     pub async fn run(self) -> Result<()> {
         let admin = self.cluster.admin().await?;
-        match self.verb {
-            Verb::Create { role, ttl, description, output } => {
-                let wish = CreateToken { role, description, ttl_seconds: (ttl > 0).then_some(ttl) };
-                let made: NewToken = admin.post("/tokens", &wish).await?;
+        match self.action {
+            Action::Create { role, ttl, description, output } => {
+                let request = CreateTokenRequest { role, description, ttl_seconds: (ttl > 0).then_some(ttl) };
+                let created: CreateTokenResponse = admin.post("/tokens", &request).await?;
                 match output {
-                    Some(_) => println!("{}", serde_json::to_string(&made)?),
-                    None => println!("{}", made.token),
+                    Some(_) => println!("{}", serde_json::to_string(&created)?),
+                    None => println!("{}", created.token),
                 }
             }
-            Verb::List { output } => {
+            Action::List { output } => {
                 let tokens: Vec<TokenInfo> = admin.get("/tokens").await?;
                 match output {
                     Some(_) => println!("{}", serde_json::to_string(&tokens)?),
                     None => print!("{}", table(&tokens)),
                 }
             }
-            Verb::Delete { ids } => {
+            Action::Delete { ids } => {
                 for id in ids {
-                    admin.act(Method::DELETE, &format!("/tokens/{id}")).await?;
+                    admin.send_empty(Method::DELETE, &format!("/tokens/{id}")).await?;
                     eprintln!("token {id} deleted");
                 }
             }
@@ -87,33 +87,33 @@ impl Args {
 fn table(tokens: &[TokenInfo]) -> String {
     let mut rows = vec![["ID", "ROLE", "CREATED", "EXPIRES", "DESCRIPTION"].map(str::to_owned)];
     rows.extend(tokens.iter().map(|token| {
-        let expires = token.expires.map_or("never".to_owned(), moment);
-        [token.id.clone(), token.role.clone(), moment(token.created), expires, token.description.clone()]
+        let expires = token.expires.map_or("never".to_owned(), format_time);
+        [token.id.clone(), token.role.clone(), format_time(token.created), expires, token.description.clone()]
     }));
     columns(&rows)
 }
 
-/// Seconds since 1970 as RFC 3339.
-fn moment(seconds: i64) -> String {
-    k8s_openapi::jiff::Timestamp::from_second(seconds).map_or_else(|_| seconds.to_string(), |time| time.to_string())
+/// Formats Unix seconds as RFC 3339.
+fn format_time(seconds: i64) -> String {
+    jiff::Timestamp::from_second(seconds).map_or_else(|_| seconds.to_string(), |time| time.to_string())
 }
 
 /// `90`, `90s`, `30m`, `24h`, `7d` as seconds.
-fn read_duration(text: &str) -> Result<i64, String> {
-    let wrong = || format!("{text:?}: want a duration such as 30m, 24h or 7d");
+fn parse_ttl(text: &str) -> Result<i64, String> {
+    let invalid = || format!("{text:?}: expected a duration such as 30m, 24h or 7d");
     let (number, unit) = match text.find(|letter: char| !letter.is_ascii_digit()) {
         Some(at) => text.split_at(at),
         None => (text, "s"),
     };
-    let number: i64 = number.parse().map_err(|_| wrong())?;
+    let number: i64 = number.parse().map_err(|_| invalid())?;
     let seconds = match unit {
         "s" => 1,
         "m" => 60,
         "h" => 3600,
         "d" => 86_400,
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     };
-    number.checked_mul(seconds).ok_or_else(wrong)
+    number.checked_mul(seconds).ok_or_else(invalid)
 }
 
 #[cfg(test)]
@@ -121,12 +121,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_or_refused() {
+    fn lifetimes_are_parsed_and_validated() {
         for (text, seconds) in [("90", Ok(90)), ("30m", Ok(1800)), ("24h", Ok(86_400)), ("7d", Ok(604_800)), ("0", Ok(0))] {
-            assert_eq!(read_duration(text), seconds);
+            assert_eq!(parse_ttl(text), seconds);
         }
         for text in ["", "h", "1w", "-1h", "99999999999999999999d"] {
-            assert!(read_duration(text).is_err(), "{text}");
+            assert!(parse_ttl(text).is_err(), "{text}");
         }
     }
 }

@@ -10,35 +10,38 @@ use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use tricorn_testbed::{Cluster, ClusterConfig, Mode, Progress, StateFile, clean, is_root};
 
-use crate::progress::{Shown, shown};
-use crate::{logging, signals};
+use crate::logging::LogFlags;
+use crate::process::signals;
+use crate::progress::{ProgressDisplay, for_stderr};
 
-/// Where the cluster of `up` is kept.
+/// The flag that selects a local cluster.
 #[derive(clap::Args)]
 pub struct DataDir {
-    /// Where the cluster is kept, one folder a host
+    /// Data directory of the local cluster, with one subdirectory for each host
     #[arg(long, env = "TRICORN_DATA_DIR", default_value = "./tricorn-data", global = true)]
     data_dir: PathBuf,
 }
 
 impl DataDir {
-    /// The cluster's state.
+    /// The cluster's state file.
     pub fn file(&self) -> Result<StateFile> {
         Ok(StateFile::new(&self.data_dir)?)
     }
 }
 
-/// Starts a whole cluster on this machine. As root, each server and worker gets a host of its own: a network namespace
-/// with an address on a private bridge. Without root, servers alone are started, on loopback addresses.
+/// Start a local cluster on this machine
+///
+/// As root, each server and worker gets its own host: a network namespace with an address on a private bridge. Without root, only servers
+/// are started, on loopback addresses.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  tricorn up\n  tricorn up --detach --data-dir /srv/tricorn\n  tricorn up --servers 1 --workers 1 --api-port 16443"
 )]
 pub struct Args {
-    /// How many servers hold the store and the API; best an odd number
+    /// Number of servers; an odd number is best
     #[arg(long, env = "TRICORN_SERVERS", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     servers: u8,
-    /// How many workers run pods [default: 2, or 0 without root]
+    /// Number of workers [default: 2, or 0 without root]
     #[arg(long, env = "TRICORN_WORKERS", value_parser = clap::value_parser!(u8).range(0..=9))]
     workers: Option<u8>,
     #[command(flatten)]
@@ -46,27 +49,29 @@ pub struct Args {
     /// Return once the cluster is up, and leave it running
     #[arg(long, short, env = "TRICORN_DETACH")]
     detach: bool,
-    /// The API's port on 127.0.0.1 of this machine; 0 takes a free one
+    /// Port of the Kubernetes API on 127.0.0.1; 0 picks a free one
     #[arg(long, env = "TRICORN_UP_API_PORT", default_value_t = 6443)]
     api_port: u16,
-    /// The network of the hosts, A.B.C.0, 24 bits; no other network of the machine sees it
+    /// The /24 network of the hosts, as A.B.C.0. It is isolated from the machine's other networks
     #[arg(long, env = "TRICORN_UP_SUBNET", default_value = "172.30.0.0")]
     subnet: Ipv4Addr,
-    /// How long each step may take, in seconds
+    /// Timeout of each startup step, in seconds
     #[arg(long, env = "TRICORN_UP_TIMEOUT", default_value_t = 120)]
     timeout: u64,
-    /// A further flag for every server (repeatable), such as --server-arg=--node-monitor-grace-period=10
+    /// Extra flag for every server (repeatable), such as --server-arg=--node-monitor-grace-period=10
     #[arg(long, allow_hyphen_values = true)]
     server_arg: Vec<String>,
-    /// A further flag for every worker (repeatable)
+    /// Extra flag for every worker (repeatable)
     #[arg(long, allow_hyphen_values = true)]
     agent_arg: Vec<String>,
-    /// Tell of progress in JSON lines, for the process that detached this one
+    #[command(flatten)]
+    log: LogFlags,
+    /// Report progress as JSON lines, for the parent process of --detach
     #[arg(long, hide = true)]
     report: bool,
 }
 
-/// What a detached `up` tells the one that waits for it.
+/// A message from the detached supervisor to its waiting parent.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Report {
@@ -77,34 +82,37 @@ enum Report {
 }
 
 impl Args {
-    /// Starts the cluster and looks after it until a signal or `tricorn down`; with `--detach`, leaves that to a process of its own.
+    /// Starts the cluster and supervises it until a signal or `tricorn down`. With `--detach`, a child process supervises it.
     pub async fn run(self) -> Result<()> {
-        let begin = Instant::now();
+        let started_at = Instant::now();
         if !StateFile::is_for_a_cluster(&self.data_dir.data_dir) {
-            bail!("{} holds other things than a cluster: give an empty --data-dir, or a new one", self.data_dir.data_dir.display());
+            bail!(
+                "{} is not empty and is not a cluster's data directory: choose an empty or new --data-dir",
+                self.data_dir.data_dir.display()
+            );
         }
         if self.detach && !self.report {
-            let progress = shown();
+            let progress = for_stderr();
             self.detached(progress.as_ref())?;
             progress.finish();
-            return farewell(&self.config()?.data_dir, begin.elapsed(), &self.data_dir.file()?, true);
+            return print_summary(&self.config()?.data_dir, started_at.elapsed(), &self.data_dir.file()?, true);
         }
         if self.report {
-            logging::start();
-            return match self.supervise(&Reporter, begin).await {
+            self.log.start()?;
+            return match self.supervise(&Reporter, started_at).await {
                 Ok(()) => Ok(()),
                 Err(error) => {
-                    say(&Report::Failed(format!("{error:#}")));
+                    send_report(&Report::Failed(format!("{error:#}")));
                     Err(error)
                 }
             };
         }
-        let progress = shown();
-        self.supervise(progress.as_ref(), begin).await
+        let progress = for_stderr();
+        self.supervise(progress.as_ref(), started_at).await
     }
 
     fn config(&self) -> Result<ClusterConfig> {
-        let binary = std::env::current_exe().context("find this program's own file")?;
+        let binary = std::env::current_exe().context("find the tricorn executable")?;
         let file = self.data_dir.file()?;
         let mut config = ClusterConfig::new(file.dir(), binary);
         config.servers = self.servers;
@@ -112,16 +120,16 @@ impl Args {
         config.subnet = self.subnet;
         config.api_port = self.api_port;
         config.deadline = Duration::from_secs(self.timeout);
-        config.server_args = self.server_arg.clone();
-        config.agent_args = self.agent_arg.clone();
+        config.server_args = self.log.passed_on(&self.server_arg);
+        config.agent_args = self.log.passed_on(&self.agent_arg);
         config.restart = true;
         if config.mode == Mode::Loopback && self.api_port != 6443 {
-            bail!("--api-port needs root: without it the servers themselves listen, on port 6443 of their loopback addresses");
+            bail!("--api-port needs root: without it, the servers listen directly on port 6443 of their loopback addresses");
         }
         Ok(config)
     }
 
-    async fn supervise(&self, progress: &dyn Shown, begin: Instant) -> Result<()> {
+    async fn supervise(&self, progress: &dyn ProgressDisplay, started_at: Instant) -> Result<()> {
         let config = self.config()?;
         let shutdown = signals::shutdown()?;
         let started = tokio::select! {
@@ -129,16 +137,16 @@ impl Args {
             () = shutdown.cancelled() => None,
         };
         let Some(started) = started else {
-            // What was half made is cleared away; the data directory's lock went with the cluster.
+            // Clean up the partial cluster. Dropping the future has released the data directory's lock.
             clean(&self.data_dir.file()?).await?;
-            bail!("interrupted: nothing of the cluster was left running");
+            bail!("interrupted: the cluster was stopped");
         };
         let cluster = started?;
         progress.finish();
         if self.report {
-            say(&Report::Ready);
+            send_report(&Report::Ready);
         } else {
-            farewell(cluster.dir(), begin.elapsed(), cluster.file(), false)?;
+            print_summary(cluster.dir(), started_at.elapsed(), cluster.file(), false)?;
         }
         let deleted = async {
             while !matches!(cluster.file().read(), Err(tricorn_testbed::Error::NoCluster { .. })) {
@@ -146,7 +154,7 @@ impl Args {
             }
         };
         if shutdown.run_until_cancelled(deleted).await.is_some() {
-            // `down` could not find this process any more. A cluster that is dropped is cleared away.
+            // Without the state file, `down` could not find this process. Dropping the cluster stops it.
             bail!("{} was deleted: the cluster is down", cluster.dir().display());
         }
         progress.step("Taking the cluster down");
@@ -155,11 +163,11 @@ impl Args {
         Ok(())
     }
 
-    /// Starts this program again in a session of its own and shows what it reports until the cluster is up.
-    fn detached(&self, progress: &dyn Shown) -> Result<()> {
+    /// Starts the supervisor in its own session, and shows its progress until the cluster is up.
+    fn detached(&self, progress: &dyn ProgressDisplay) -> Result<()> {
         let config = self.config()?;
         let logs = config.data_dir.join("logs");
-        std::fs::create_dir_all(&logs).with_context(|| format!("make {}", logs.display()))?;
+        std::fs::create_dir_all(&logs).with_context(|| format!("create {}", logs.display()))?;
         let log_path = logs.join("up.log");
         let log = std::fs::OpenOptions::new().create(true).append(true).open(&log_path);
         let log = log.with_context(|| format!("open {}", log_path.display()))?;
@@ -167,15 +175,15 @@ impl Args {
         command.arg(&config.binary).args(["up", "--report", "--data-dir"]).arg(&config.data_dir);
         command.args(["--servers", &config.servers.to_string(), "--workers", &config.workers.to_string()]);
         command.args(["--api-port", &self.api_port.to_string(), "--subnet", &self.subnet.to_string()]);
-        command.args(["--timeout", &self.timeout.to_string()]);
+        command.args(["--timeout", &self.timeout.to_string()]).args(self.log.passed_on(&[]));
         for (flag, values) in [("--server-arg", &self.server_arg), ("--agent-arg", &self.agent_arg)] {
             command.args(values.iter().map(|value| format!("{flag}={value}")));
         }
         command.env_remove("TRICORN_DETACH").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);
         let mut child = command.spawn().context("start the supervising process")?;
-        let reports = child.stdout.take().context("listen to the supervising process")?;
+        let reports = child.stdout.take().context("read from the supervising process")?;
         for line in std::io::BufReader::new(reports).lines() {
-            match serde_json::from_str(&line.context("listen to the supervising process")?) {
+            match serde_json::from_str(&line.context("read from the supervising process")?) {
                 Ok(Report::Step(what)) => progress.step(&what),
                 Ok(Report::Note(what)) => progress.note(&what),
                 Ok(Report::Ready) => return Ok(()),
@@ -189,15 +197,15 @@ impl Args {
         }
         progress.abandon();
         let status = child.wait().context("wait for the supervising process")?;
-        bail!("the supervising process ended ({status}) before the cluster was up: see {}", log_path.display())
+        bail!("the supervising process exited ({status}) before the cluster was up: see {}", log_path.display())
     }
 }
 
-/// JSON lines on standard output.
+/// Reports progress as JSON lines on standard output.
 struct Reporter;
 
-/// Writes one report; nobody may be listening any more.
-fn say(report: &Report) {
+/// Errors are ignored, because the parent may have exited.
+fn send_report(report: &Report) {
     if let Ok(line) = serde_json::to_string(report) {
         let mut out = std::io::stdout().lock();
         let _ = writeln!(out, "{line}").and_then(|()| out.flush());
@@ -206,27 +214,27 @@ fn say(report: &Report) {
 
 impl Progress for Reporter {
     fn step(&self, what: &str) {
-        say(&Report::Step(what.to_owned()));
+        send_report(&Report::Step(what.to_owned()));
         tracing::info!("{what}");
     }
 
     fn note(&self, what: &str) {
-        say(&Report::Note(what.to_owned()));
+        send_report(&Report::Note(what.to_owned()));
         tracing::info!("{what}");
     }
 }
 
-impl Shown for Reporter {}
+impl ProgressDisplay for Reporter {}
 
-/// What was started, and what to type next.
+/// Prints what was started, and commands to try next.
 #[allow(clippy::print_stdout)]
-fn farewell(dir: &Path, took: Duration, file: &StateFile, detached: bool) -> Result<()> {
+fn print_summary(dir: &Path, took: Duration, file: &StateFile, detached: bool) -> Result<()> {
     let state = file.read()?;
     let (servers, workers) = (state.servers().count(), state.workers().count());
     let dir = dir.display();
     println!("\nTricorn is up: servers {servers}, workers {workers}, API at {} ({:.1} s)\n", state.api, took.as_secs_f32());
     if state.mode == Mode::Loopback {
-        println!("These are servers alone, on loopback: workers, and links to cut, need root (`sudo tricorn up`).\n");
+        println!("Only servers were started, on loopback addresses. Workers and network faults need root: `sudo tricorn up`.\n");
     }
     println!("Next:");
     println!("  export KUBECONFIG={dir}/kubeconfig");
@@ -235,7 +243,7 @@ fn farewell(dir: &Path, took: Duration, file: &StateFile, detached: bool) -> Res
         println!("  kubectl apply -f deploy/examples/web.yaml");
     }
     println!("  tricorn status --data-dir {dir}");
-    println!("  tricorn host kill s1 --data-dir {dir}        (and see what happens)");
+    println!("  tricorn host kill s1 --data-dir {dir}        # test a failover");
     if detached {
         println!("  tricorn down --data-dir {dir}");
     } else {

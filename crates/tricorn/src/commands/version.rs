@@ -3,9 +3,9 @@
 use anyhow::Result;
 use serde_json::json;
 
-use crate::cli::{GIT_VERSION, VERSION};
+use crate::version::{GIT_VERSION, VERSION};
 
-/// Shows the versions of this program and of what it speaks.
+/// Show the version of Tricorn, and of the Kubernetes and etcd APIs that it serves
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  tricorn version\n  tricorn version -o json")]
 pub struct Args {
@@ -15,7 +15,7 @@ pub struct Args {
 }
 
 impl Args {
-    /// Prints them.
+    /// Prints the versions.
     #[allow(clippy::print_stdout)]
     pub fn run(self) -> Result<()> {
         let etcd = tricorn_etcd_api::ETCD_VERSION;

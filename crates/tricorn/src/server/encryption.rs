@@ -1,4 +1,4 @@
-//! The file of `--encryption-provider-config`, followed while the server runs: keys are changed without a restart.
+//! Loads the file of `--encryption-provider-config` and reloads it when it changes, so that keys rotate without a restart.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -7,16 +7,15 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use tricorn_registry::Encryption;
 
-/// How often the file is looked at.
-const INTERVAL: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A server's encryption, and where it is said.
+/// A server's encryption at rest, and the file that configures it.
 #[derive(Clone, Default)]
 pub struct EncryptionFile {
-    /// What goes by the file.
+    /// The encryption that the file configures.
     pub encryption: Encryption,
     path: Option<PathBuf>,
-    /// The digest of the text that is in force.
+    /// The SHA-256 of the content that is in use.
     digest: String,
 }
 
@@ -40,21 +39,21 @@ impl EncryptionFile {
         tracing::info!(file = %path.display(), sha256 = digest, "this encryption configuration is in force");
         self.digest = digest;
         if tokio::fs::metadata(path).await.is_ok_and(|file| file.permissions().mode() & 0o004 != 0) {
-            tracing::warn!("every user of this machine can read the keys in {0}: chmod 600 {0}", path.display());
+            tracing::warn!(file = %path.display(), "the encryption configuration is world-readable; restrict it with chmod 600");
         }
         Ok(())
     }
 
-    /// Follows the file and its KMS plug-ins. A file that has become wrong changes nothing.
-    pub async fn follow(mut self) {
-        let mut told = None;
+    /// Reloads the file and probes its KMS plugins, forever. An invalid file leaves the configuration unchanged.
+    pub async fn watch(mut self) {
+        let mut last_error = None;
         while self.path.is_some() {
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(RELOAD_INTERVAL).await;
             let error = self.reload().await.err().map(|error| format!("{error:#}"));
-            if error.is_some() && error != told {
-                tracing::error!(error, "the last encryption configuration stays in force");
+            if error.is_some() && error != last_error {
+                tracing::error!(error, "failed to reload the file; the last encryption configuration stays in force");
             }
-            told = error;
+            last_error = error;
             self.encryption.probe().await;
         }
     }

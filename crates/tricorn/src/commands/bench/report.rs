@@ -1,4 +1,4 @@
-//! `tricorn bench report`: every figure of docs/performance.md, measured in one run on this machine.
+//! `tricorn bench report`: all benchmarks in one run.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -12,68 +12,67 @@ use tricorn_bench::Steps;
 use tricorn_bench::failover::first_write;
 use tricorn_testbed::{Cluster, ClusterConfig, Role, Silent, is_root, kill, start, status};
 
-use super::apis::{self, Apis};
-use super::dns::{self, Dns};
-use super::stores::{self, Stores, share_of};
+use super::api_servers::{self, ApiResults};
+use super::dns::{self, DnsResults};
+use super::stores::{self, StoreResults, percentile};
 
-/// How long a cluster is left alone before its memory is looked at.
-const IDLE: Duration = Duration::from_secs(20);
+/// How long the cluster idles before its memory is measured.
+const IDLE_TIME: Duration = Duration::from_secs(20);
 
-/// What is measured, and how long.
 #[derive(clap::Args)]
 pub struct Args {
-    /// The etcd to compare with
+    /// Path of the etcd to compare with
     #[arg(long, default_value = "/usr/bin/etcd")]
     pub etcd: PathBuf,
-    /// The kube-apiserver to compare with; without one, our API is measured alone
+    /// Path of the kube-apiserver to compare with; without it, only Tricorn's API is measured
     #[arg(long)]
     pub kube_apiserver: Option<PathBuf>,
-    /// The CoreDNS that the whole report compares with; without one, our DNS is measured alone
+    /// Path of the CoreDNS that `bench report` compares with; without it, only Tricorn's DNS is measured
     #[arg(long)]
     coredns: Option<PathBuf>,
-    /// Seconds that each load of the comparison runs
+    /// Duration of each workload in seconds
     #[arg(long, default_value_t = 5)]
     pub duration: u64,
-    /// Turns of the comparison; of each number the median counts, and the CPU of all. 0 leaves the comparison out
+    /// Number of rounds; results are medians, and CPU time is averaged over all rounds. 0 skips the store comparison
     #[arg(long, default_value_t = 3)]
     pub rounds: usize,
-    /// How often the leader of the cluster is killed
+    /// Number of times to kill the leader of the Kubernetes cluster
     #[arg(long, default_value_t = 5)]
     kills: usize,
-    /// How often the leader of the store alone, and etcd's, is killed; and how often it is stopped
+    /// Number of times to kill, and also to pause, the leader of `tricorn etcd` and of etcd
     #[arg(long, default_value_t = 20)]
     pub store_kills: usize,
-    /// ConfigMaps made through the API
+    /// Number of ConfigMaps to create through the API
     #[arg(long, default_value_t = 5_000)]
     pub objects: u64,
 }
 
-/// All figures.
+/// The results of all benchmarks.
 #[derive(Serialize)]
 pub struct Report {
     /// From the start of the first server to the third one's /readyz, in seconds.
     fresh_seconds: f64,
-    /// From the start of all three on data that is there to the last one's /readyz, in seconds.
+    /// From restarting all three servers on existing data to the last one's /readyz, in seconds.
     restarted_seconds: f64,
     /// Resident bytes of each server, idle.
     server_rss_bytes: Vec<u64>,
-    /// Resident bytes of each worker's agent, idle; its containerd is not in it.
+    /// Resident bytes of each idle agent, without its containerd.
     worker_rss_bytes: Vec<u64>,
     /// From the kill of the leader to the first write through the API, in milliseconds, each time.
     failover_ms: Vec<f64>,
-    /// Loads on the Kubernetes API.
-    api: Apis,
+    /// Kubernetes API workloads.
+    api: ApiResults,
     /// Cluster DNS.
-    dns: Dns,
-    /// The store beside etcd.
-    stores: Stores,
+    dns: DnsResults,
+    /// The store compared with etcd.
+    stores: StoreResults,
 }
 
 impl Report {
-    /// As tables for people.
+    /// Formats the results as tables.
     pub fn to_text(&self) -> String {
         let mebibytes = |all: &[u64]| all.iter().map(|bytes| (bytes >> 20).to_string()).collect::<Vec<_>>().join(", ");
-        let (median, worst) = (share_of(&self.failover_ms, 0.5), share_of(&self.failover_ms, 1.0));
+        let (median, worst) = (percentile(&self.failover_ms, 0.5), percentile(&self.failover_ms, 1.0));
         let mut text = String::new();
         let _ = writeln!(text, "three servers, fresh, to /readyz       {:.2} s", self.fresh_seconds);
         let _ = writeln!(text, "three servers, restarted, to /readyz   {:.2} s", self.restarted_seconds);
@@ -97,20 +96,20 @@ pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Report>
         bail!("the report needs root, because its hosts are network namespaces: run it with sudo");
     }
     if !args.etcd.is_file() {
-        bail!("{} is not there: `apt-get install etcd-server`, or name another with --etcd", args.etcd.display());
+        bail!("{} does not exist: run `apt-get install etcd-server`, or set --etcd", args.etcd.display());
     }
     let stores = stores::run(args, dir, progress).await?;
-    let api = apis::run(args, dir, progress).await?;
+    let api = api_servers::run(args, dir, progress).await?;
     let dns = dns::Args { coredns: args.coredns.clone(), services: dns::SERVICES.into(), duration: args.duration, rounds: args.rounds };
     let dns = dns::run(&dns, dir, progress).await?;
     progress("three servers, fresh");
-    let binary = super::own_file()?;
+    let binary = super::current_exe()?;
     let mut config = ClusterConfig::new(dir.join("c"), binary);
     config.api_port = 0;
     config.workers = 0;
-    let begun = Instant::now();
+    let started = Instant::now();
     let servers = Cluster::start(config.clone(), &Silent).await?;
-    let fresh_seconds = begun.elapsed().as_secs_f64();
+    let fresh_seconds = started.elapsed().as_secs_f64();
     servers.down().await?;
     config.workers = 2;
     progress("three servers, restarted, and two workers");
@@ -125,7 +124,7 @@ type Measured = (f64, Vec<u64>, Vec<u64>, Vec<f64>);
 
 async fn measure(args: &Args, cluster: &Cluster, progress: Steps<'_>) -> Result<Measured> {
     progress("idle");
-    tokio::time::sleep(IDLE).await;
+    tokio::time::sleep(IDLE_TIME).await;
     let seen = status(cluster.file()).await?;
     let resident = |role: Role| seen.hosts.iter().filter(|host| host.role == role).filter_map(|host| host.rss_bytes).collect::<Vec<_>>();
     let (server_rss, worker_rss) = (resident(Role::Server), resident(Role::Worker));
@@ -139,31 +138,31 @@ async fn measure(args: &Args, cluster: &Cluster, progress: Steps<'_>) -> Result<
     for name in &names {
         kill(cluster.file(), name).await?;
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     for name in &names {
         start(cluster.file(), name).await?;
     }
     for name in &names {
         cluster.server_ready(name).await?;
     }
-    Ok((begun.elapsed().as_secs_f64(), server_rss, worker_rss, failovers))
+    Ok((started.elapsed().as_secs_f64(), server_rss, worker_rss, failovers))
 }
 
-/// Kills the leader, and waits for a write; then brings it back.
+/// Kills the leader, measures the milliseconds until a write succeeds, and restarts it.
 async fn failover(cluster: &Cluster) -> Result<f64> {
     let Some(leader) = status(cluster.file()).await?.leader else { bail!("the servers have no leader") };
     let text = std::fs::read_to_string(cluster.kubeconfig()).context("read the kubeconfig")?;
     let objects: Api<ConfigMap> = Api::namespaced(tricorn_client::from_kubeconfig(&text).await?, "default");
     objects.list(&ListParams::default().limit(1)).await.context("read before the kill")?;
-    let begun = Instant::now();
+    let started = Instant::now();
     kill(cluster.file(), &leader).await?;
     let create = async |objects: Api<ConfigMap>| {
         let metadata = ObjectMeta { generate_name: Some("failover-".into()), ..ObjectMeta::default() };
         objects.create(&PostParams::default(), &ConfigMap { metadata, ..ConfigMap::default() }).await.is_ok()
     };
-    let took = first_write(begun, || [create(objects.clone())]).await?;
+    let took = first_write(started, || [create(objects.clone())]).await?;
     start(cluster.file(), &leader).await?;
     cluster.server_ready(&leader).await?;
-    objects.delete_collection(&DeleteParams::default(), &ListParams::default()).await.context("clear away what was written")?;
+    objects.delete_collection(&DeleteParams::default(), &ListParams::default()).await.context("delete the ConfigMaps")?;
     Ok(took)
 }

@@ -1,4 +1,4 @@
-//! The flags that `tricorn server` has in common with kube-apiserver, under its names.
+//! The flags that `tricorn server` shares with kube-apiserver.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,70 +9,71 @@ use tricorn_meta::time::parse_duration;
 
 use crate::server::{ApiSettings, EncryptionFile};
 
-/// More would only keep clients busy with connecting.
-const MOST_GOAWAY_CHANCE: f64 = 0.02;
+/// kube-apiserver's limit. A higher value would keep clients busy reconnecting.
+const MAX_GOAWAY_CHANCE: f64 = 0.02;
 
 #[derive(clap::Args)]
-#[command(next_help_heading = "The API server")]
+#[command(next_help_heading = "API server options")]
 pub struct Flags {
-    /// An EncryptionConfiguration: which resources are stored encrypted, and with which keys. Every server needs the same; changes of the file
+    /// EncryptionConfiguration file: which resources are encrypted at rest, and with which keys. Must be the same on all servers; changes
     /// take effect within seconds
     #[arg(long, env = "TRICORN_ENCRYPTION_PROVIDER_CONFIG", value_name = "FILE")]
     encryption_provider_config: Option<PathBuf>,
-    /// An audit Policy: which requests are written down, and how much of them
+    /// Audit Policy file: which requests are logged, and in how much detail
     #[arg(long, env = "TRICORN_AUDIT_POLICY_FILE", value_name = "FILE")]
     audit_policy_file: Option<PathBuf>,
-    /// The file that audit events are written to; - is standard output
+    /// File to write audit events to; - for standard output
     #[arg(long, env = "TRICORN_AUDIT_LOG_PATH", value_name = "FILE")]
     audit_log_path: Option<PathBuf>,
-    /// Whether requests wait for that file: batch, blocking, or blocking-strict, which refuses what cannot be written down
+    /// How to write the audit log: batch, blocking, or blocking-strict, which fails a request that cannot be logged
     #[arg(long, env = "TRICORN_AUDIT_LOG_MODE", value_name = "MODE", default_value = "blocking")]
     audit_log_mode: AuditMode,
-    /// Mebibytes at which the file is put aside; 0 for never
+    /// Size in MiB at which the audit log is rotated; 0 disables rotation
     #[arg(long, env = "TRICORN_AUDIT_LOG_MAXSIZE", value_name = "MIB", default_value_t = 100)]
     audit_log_maxsize: u32,
-    /// How many files that were put aside are kept; 0 for all
+    /// Number of rotated audit logs to keep; 0 keeps all
     #[arg(long, env = "TRICORN_AUDIT_LOG_MAXBACKUP", value_name = "FILES", default_value_t = 100)]
     audit_log_maxbackup: usize,
-    /// For how many days they are; 0 for ever
+    /// Days to keep rotated audit logs; 0 for no limit
     #[arg(long, env = "TRICORN_AUDIT_LOG_MAXAGE", value_name = "DAYS", default_value_t = 366)]
     audit_log_maxage: u32,
-    /// A kubeconfig whose server audit events are posted to
+    /// Kubeconfig of a webhook to send audit events to
     #[arg(long, env = "TRICORN_AUDIT_WEBHOOK_CONFIG_FILE", value_name = "FILE")]
     audit_webhook_config_file: Option<PathBuf>,
-    /// Whether requests wait for that: batch, blocking or blocking-strict
+    /// How to send audit events to the webhook: batch, blocking or blocking-strict
     #[arg(long, env = "TRICORN_AUDIT_WEBHOOK_MODE", value_name = "MODE", default_value = "batch")]
     audit_webhook_mode: AuditMode,
-    /// The pause before events are posted a second time
+    /// Delay before the first retry of a failed audit webhook request
     #[arg(long, env = "TRICORN_AUDIT_WEBHOOK_INITIAL_BACKOFF", value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     audit_webhook_initial_backoff: Duration,
-    /// Divide the sum of the next two among priority levels, as FlowSchemas say. If false, who finds its limit reached is turned away
+    /// Enable API Priority and Fairness, which divides the sum of the two in-flight limits among priority levels. If false, requests above
+    /// a limit are rejected
     #[arg(long, env = "TRICORN_ENABLE_PRIORITY_AND_FAIRNESS", default_value_t = true, action = clap::ArgAction::Set)]
     enable_priority_and_fairness: bool,
-    /// Requests that read, at once
+    /// Maximum number of non-mutating requests in flight
     #[arg(long, env = "TRICORN_MAX_REQUESTS_INFLIGHT", value_name = "N", default_value_t = ApiServerConfig::READING_REQUESTS, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     max_requests_inflight: u32,
-    /// Requests that write, at once
+    /// Maximum number of mutating requests in flight
     #[arg(long, env = "TRICORN_MAX_MUTATING_REQUESTS_INFLIGHT", value_name = "N", default_value_t = ApiServerConfig::MUTATING_REQUESTS, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     max_mutating_requests_inflight: u32,
-    /// Regular expressions for the origins whose pages may use the API from a browser, such as '//example\.com(:|$)'
+    /// Regular expressions for the origins that CORS allows, such as '//example\.com(:|$)'
     #[arg(long, env = "TRICORN_CORS_ALLOWED_ORIGINS", value_name = "EXPRESSION", value_delimiter = ',')]
     cors_allowed_origins: Vec<AllowedOrigin>,
-    /// The chance, up to 0.02, that a request over HTTP/2 has its client connect anew, so that a load balancer can spread clients out
+    /// Probability, up to 0.02, that an HTTP/2 request gets a GOAWAY, so that clients reconnect and a load balancer can spread them
     #[arg(long, env = "TRICORN_GOAWAY_CHANCE", value_name = "CHANCE", default_value_t = 0.0, value_parser = chance)]
     goaway_chance: f64,
-    /// Beta versions to serve: certificates.k8s.io/v1beta1=true for ClusterTrustBundles. Every server needs the same
+    /// Beta API versions to serve, such as certificates.k8s.io/v1beta1=true for ClusterTrustBundles. Must be the same on all servers
     #[arg(long, env = "TRICORN_RUNTIME_CONFIG", value_name = "VERSION=BOOL,...")]
     runtime_config: Option<RuntimeConfig>,
 }
 
 fn chance(text: &str) -> Result<f64, String> {
-    let chance = text.parse().ok().filter(|chance| (0.0..=MOST_GOAWAY_CHANCE).contains(chance));
-    chance.ok_or_else(|| format!("want a number from 0 to {MOST_GOAWAY_CHANCE}, such as 0.001"))
+    let chance = text.parse().ok().filter(|chance| (0.0..=MAX_GOAWAY_CHANCE).contains(chance));
+    chance.ok_or_else(|| format!("expected a number from 0 to {MAX_GOAWAY_CHANCE}, such as 0.001"))
 }
 
 impl Flags {
-    /// Reads the files that they name, so that a wrong one is refused before anything is made.
+    /// Reads the files that the flags name, so that an invalid one is refused before anything is created.
     pub async fn settings(self) -> Result<ApiSettings> {
         let log = self.audit_log_path.map(|path| AuditLog {
             path,
@@ -83,7 +84,7 @@ impl Flags {
         let webhook = self.audit_webhook_config_file.map(|config_file| AuditWebhook { config_file, mode, initial_backoff });
         let audit = match (self.audit_policy_file, log.is_some() || webhook.is_some()) {
             (None, false) => None,
-            (None, true) => bail!("nothing would be audited: give --audit-policy-file, which says what is"),
+            (None, true) => bail!("no request would be audited: give --audit-policy-file"),
             (Some(_), false) => bail!("audit events would go nowhere: give --audit-log-path or --audit-webhook-config-file"),
             (Some(policy), true) => Some(Audit::start(&policy, log, webhook).await.map_err(anyhow::Error::msg)?),
         };

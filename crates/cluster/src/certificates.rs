@@ -1,0 +1,284 @@
+//! Issuing and renewing the certificates of one server, and its administrator's kubeconfig.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, Result};
+use tricorn_net::Backoff;
+use tricorn_pki::files::{read, read_identity, write_identity, write_private};
+use tricorn_pki::{Authority, Credentials, Kubeconfig, Profile, RotatingIdentity, certificate_info};
+
+use crate::keys::ClusterKeys;
+use crate::protocol::RENEW_BEFORE;
+
+const MAX_CHECK_INTERVAL: Duration = Duration::from_hours(1);
+/// The delay of the first renewal check after startup. It doubles up to [`MAX_CHECK_INTERVAL`].
+const FIRST_CHECK_DELAY: Duration = Duration::from_secs(15);
+/// The lifetime of the certificates of servers, agents and the administrator.
+pub const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(365 * 24);
+
+/// The sources of the subject alternative names in a server's certificates.
+#[derive(Clone, Debug)]
+pub struct ServerNames {
+    /// The server's name.
+    pub name: String,
+    /// Its advertised address.
+    pub address: IpAddr,
+    /// The address of the Service `kubernetes`.
+    pub service: IpAddr,
+    /// The cluster's DNS domain.
+    pub domain: String,
+    /// The values of `--tls-san`.
+    pub extra_sans: Vec<String>,
+}
+
+impl ServerNames {
+    /// All subject alternative names, sorted: the server's own, and those that reach any API server.
+    pub fn all(&self) -> Vec<String> {
+        let mut names = vec![self.name.clone(), self.address.to_string(), "localhost".into(), "127.0.0.1".into(), "::1".into()];
+        names.extend(["kubernetes", "kubernetes.default", "kubernetes.default.svc"].map(str::to_owned));
+        names.extend([format!("kubernetes.default.svc.{}", self.domain), self.service.to_string()]);
+        names.extend(self.extra_sans.iter().cloned());
+        names.sort();
+        names.dedup();
+        names
+    }
+}
+
+/// The certificates of one server. Renewal replaces them without closing open connections.
+pub struct ServerCertificates {
+    keys: Arc<ClusterKeys>,
+    /// The server's data directory.
+    data_dir: PathBuf,
+    /// The server URL in the administrator's kubeconfig.
+    api_url: String,
+    names: ServerNames,
+    /// Serializes renewals, so that a key file always matches its certificate file.
+    write_lock: Mutex<()>,
+    /// The serving certificate of the Kubernetes API and the etcd API.
+    pub server: Arc<RotatingIdentity>,
+    /// The certificate for connections between store members.
+    pub peer: Arc<RotatingIdentity>,
+    /// The client certificate for connections to kubelets.
+    pub kubelet_client: Arc<RotatingIdentity>,
+}
+
+/// The file name of each certificate, and whether the etcd CA issues it.
+const CERTIFICATES: [(&str, bool); 5] =
+    [("server", false), ("kubelet-client", false), ("admin", false), ("peer", true), ("etcd-client", true)];
+
+impl ServerCertificates {
+    /// Loads the certificates in `pki/`, first issuing those that are missing, expire soon or do not match `names`.
+    pub fn issue(keys: Arc<ClusterKeys>, data_dir: &Path, api_url: String, names: ServerNames) -> Result<Self> {
+        let pki = data_dir.join("pki");
+        issue_certificates(&keys, &pki, &names, Renewal::Due)?;
+        let rotating = |name: &str| -> Result<_> { Ok(RotatingIdentity::new(&read_identity(&pki, name)?)?) };
+        Ok(Self {
+            server: rotating("server")?,
+            peer: rotating("peer")?,
+            kubelet_client: rotating("kubelet-client")?,
+            keys,
+            data_dir: data_dir.to_owned(),
+            api_url,
+            names,
+            write_lock: Mutex::default(),
+        })
+    }
+
+    /// Renews certificates that expire soon or are not valid yet. Checks hourly, and more often after startup, when NTP may step the clock.
+    pub async fn renew_periodically(self: Arc<Self>) {
+        for delay in Backoff::new(FIRST_CHECK_DELAY, MAX_CHECK_INTERVAL).delays() {
+            tokio::time::sleep(delay).await;
+            if let Err(error) = self.renew(Renewal::Due) {
+                tracing::error!(error = format!("{error:#}"), "failed to renew certificates; retrying within an hour");
+            }
+        }
+    }
+
+    /// Replaces all keys and certificates, whatever their remaining lifetime, and returns the new expiry time.
+    pub fn rotate(&self) -> Result<SystemTime> {
+        self.renew(Renewal::All)?;
+        Ok(certificate_info(&read(&self.data_dir.join("pki/server.crt"))?)?.not_after)
+    }
+
+    fn renew(&self, which: Renewal) -> Result<()> {
+        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let pki = self.data_dir.join("pki");
+        for name in issue_certificates(&self.keys, &pki, &self.names, which)? {
+            tracing::info!(certificate = name, "renewed a certificate");
+        }
+        for (name, identity) in [("server", &self.server), ("peer", &self.peer), ("kubelet-client", &self.kubelet_client)] {
+            identity.replace(&read_identity(&pki, name)?)?;
+        }
+        self.write_kubeconfig()
+    }
+
+    /// Writes the administrator's kubeconfig to the data directory.
+    pub fn write_kubeconfig(&self) -> Result<()> {
+        let kubeconfig = Kubeconfig {
+            cluster: "tricorn".into(),
+            server: self.api_url.clone(),
+            authority_pem: self.keys.ca.certificate_pem().to_owned(),
+            user: "admin".into(),
+            credentials: Credentials::Certificate(read_identity(&self.data_dir.join("pki"), "admin")?),
+            namespace: None,
+        };
+        Ok(write_private(&self.data_dir.join("kubeconfig"), &kubeconfig.to_yaml())?)
+    }
+}
+
+/// Which certificates are issued.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Renewal {
+    /// Those that fail [`is_still_valid`].
+    Due,
+    All,
+}
+
+fn profile(names: &ServerNames, name: &str) -> Profile {
+    match name {
+        "server" => Profile::server("kube-apiserver", names.all(), CERTIFICATE_LIFETIME),
+        "kubelet-client" => Profile::client("kube-apiserver-kubelet-client", &[], CERTIFICATE_LIFETIME),
+        "admin" => Profile::client("system:admin", &["system:masters"], CERTIFICATE_LIFETIME),
+        "peer" => Profile::peer(names.name.clone(), names.all(), CERTIFICATE_LIFETIME),
+        _ => Profile::client("root", &[], CERTIFICATE_LIFETIME),
+    }
+}
+
+/// Issues certificates with new keys into `pki`, and returns their names.
+fn issue_certificates(keys: &ClusterKeys, pki: &Path, names: &ServerNames, which: Renewal) -> Result<Vec<&'static str>> {
+    let now = SystemTime::now();
+    let mut issued = Vec::new();
+    for (name, uses_etcd_ca) in CERTIFICATES {
+        let authority = if uses_etcd_ca { &keys.etcd_ca } else { &keys.ca };
+        let profile = profile(names, name);
+        if which == Renewal::Due && is_still_valid(pki, name, &profile, authority, now) {
+            continue;
+        }
+        let identity = authority.issue(&profile, now)?;
+        write_identity(pki, name, &identity).with_context(|| format!("save the certificate {name}"))?;
+        issued.push(name);
+    }
+    Ok(issued)
+}
+
+fn is_still_valid(pki: &Path, name: &str, profile: &Profile, authority: &Authority, now: SystemTime) -> bool {
+    let Ok(existing) = read_identity(pki, name) else { return false };
+    let (Ok(info), Ok(ca)) = (certificate_info(&existing.certificate_pem), certificate_info(authority.certificate_pem())) else {
+        return false;
+    };
+    let mut sans = info.names.clone();
+    sans.sort();
+    // Issued while the clock was ahead. A time before the CA's creation means that the clock is behind now, as on a machine without an RTC
+    // battery.
+    let is_early = (ca.not_before..info.not_before).contains(&now);
+    // A crash during a write can leave a new key with the old certificate.
+    RotatingIdentity::new(&existing).is_ok()
+        && !is_early
+        && sans == profile.names
+        && authority.has_issued(&existing.certificate_pem)
+        && info.remaining(now).is_some_and(|left| left > RENEW_BEFORE)
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::client::ResolvesClientCert;
+    use rustls::pki_types::CertificateDer;
+    use rustls::pki_types::pem::PemObject;
+
+    use super::*;
+
+    fn names(extra_sans: &[&str]) -> ServerNames {
+        ServerNames {
+            name: "s1".into(),
+            address: IpAddr::from([172, 30, 0, 11]),
+            service: IpAddr::from([10, 43, 0, 1]),
+            domain: "cluster.local".into(),
+            extra_sans: extra_sans.iter().map(ToString::to_string).collect(),
+        }
+    }
+
+    fn issued(keys: &Arc<ClusterKeys>, data_dir: &Path, extra_sans: &[&str]) -> ServerCertificates {
+        ServerCertificates::issue(keys.clone(), data_dir, "https://172.30.0.11:6443".into(), names(extra_sans)).unwrap()
+    }
+
+    #[test]
+    fn keys_are_reloaded_and_certificates_are_reissued_when_names_change() {
+        let dir = tempfile::tempdir().unwrap();
+        let pki = dir.path().join("pki");
+        assert!(ClusterKeys::load(&pki).unwrap().is_none());
+        let keys = Arc::new(ClusterKeys::create().unwrap());
+        keys.save(&pki).unwrap();
+        assert_eq!(ClusterKeys::load(&pki).unwrap().unwrap().ca.hash(), keys.ca.hash());
+        issued(&keys, dir.path(), &[]);
+        let first = read_identity(&pki, "server").unwrap().certificate_pem;
+        issued(&keys, dir.path(), &[]);
+        assert_eq!(read_identity(&pki, "server").unwrap().certificate_pem, first, "nothing has changed");
+        issued(&keys, dir.path(), &["api.example.org"]);
+        let second = read_identity(&pki, "server").unwrap().certificate_pem;
+        assert!(certificate_info(&second).unwrap().names.contains(&"api.example.org".to_owned()));
+        let admin = certificate_info(&read_identity(&pki, "admin").unwrap().certificate_pem).unwrap();
+        assert_eq!(admin.subject.organizations, ["system:masters"]);
+    }
+
+    /// This happens when a server fails to create its own cluster and then joins another.
+    #[test]
+    fn certificates_of_another_cluster_are_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let [first, second] = [(); 2].map(|()| {
+            issued(&Arc::new(ClusterKeys::create().unwrap()), dir.path(), &[]);
+            CERTIFICATES.map(|(name, _)| read_identity(&dir.path().join("pki"), name).unwrap().certificate_pem)
+        });
+        assert!(first.iter().all(|certificate| !second.contains(certificate)));
+    }
+
+    #[test]
+    fn a_certificate_from_the_future_is_replaced() {
+        let (dir, keys, now) = (tempfile::tempdir().unwrap(), ClusterKeys::create().unwrap(), SystemTime::now());
+        let profile = profile(&names(&[]), "server");
+        let stays = |made: SystemTime, now: SystemTime| {
+            write_identity(dir.path(), "server", &keys.ca.issue(&profile, made).unwrap()).unwrap();
+            is_still_valid(dir.path(), "server", &profile, &keys.ca, now)
+        };
+        assert_eq!([stays(now, now), stays(now + Duration::from_hours(48), now), stays(now, SystemTime::UNIX_EPOCH)], [true, false, true]);
+    }
+
+    #[test]
+    fn rotation_replaces_certificates_on_disk_and_in_memory() {
+        let dir = tempfile::tempdir().unwrap();
+        let pki = dir.path().join("pki");
+        let certificates = issued(&Arc::new(ClusterKeys::create().unwrap()), dir.path(), &[]);
+        let keys = || CERTIFICATES.map(|(name, _)| read_identity(&pki, name).unwrap().key_pem);
+        let old = keys();
+        certificates.renew(Renewal::Due).unwrap();
+        assert_eq!(keys(), old, "nothing is due");
+
+        let end = certificates.rotate().unwrap();
+        for ((name, _), (old, new)) in CERTIFICATES.iter().zip(old.iter().zip(&keys())) {
+            assert_ne!(old, new, "{name}");
+            assert_eq!(certificate_info(&read_identity(&pki, name).unwrap().certificate_pem).unwrap().not_after, end, "{name}");
+        }
+        let in_use = [("server", &certificates.server), ("peer", &certificates.peer), ("kubelet-client", &certificates.kubelet_client)];
+        for (name, identity) in in_use {
+            let written = CertificateDer::from_pem_slice(read_identity(&pki, name).unwrap().certificate_pem.as_bytes()).unwrap();
+            assert_eq!(identity.resolve(&[], &[]).unwrap().cert, [written], "{name}");
+        }
+        let kubeconfig = read(&dir.path().join("kubeconfig")).unwrap();
+        certificates.write_kubeconfig().unwrap();
+        assert_eq!(read(&dir.path().join("kubeconfig")).unwrap(), kubeconfig, "it holds the administrator's new certificate");
+    }
+
+    #[test]
+    fn a_key_that_does_not_match_its_certificate_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let (pki, keys) = (dir.path().join("pki"), Arc::new(ClusterKeys::create().unwrap()));
+        for (name, _) in CERTIFICATES {
+            issued(&keys, dir.path(), &[]);
+            write_private(&pki.join(format!("{name}.key")), &tricorn_pki::new_key().unwrap().0).unwrap();
+            issued(&keys, dir.path(), &[]);
+            RotatingIdentity::new(&read_identity(&pki, name).unwrap()).unwrap();
+        }
+    }
+}

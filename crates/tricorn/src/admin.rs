@@ -1,0 +1,8 @@
+//! The clients that the administrative commands use: `/tricorn/v1/` with a kubeconfig, or the etcd API with `--endpoints`.
+
+mod client;
+mod etcd;
+mod store;
+
+pub use client::{AdminClient, KubeconfigArgs};
+pub use store::StoreTarget;

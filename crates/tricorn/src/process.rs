@@ -1,0 +1,8 @@
+//! The process and its machine: allocator, signals, resource limits, host identity and the lock on the data directory.
+
+pub mod allocator;
+pub mod host;
+pub mod lock;
+pub mod memory;
+pub mod open_files;
+pub mod signals;

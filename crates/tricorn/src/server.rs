@@ -1,0 +1,124 @@
+//! Wires up a server: the store, the etcd API, the Kubernetes API and, on the leader, the controllers and the scheduler.
+
+mod api;
+mod config;
+mod encryption;
+mod leader;
+mod networks;
+mod store;
+
+pub use config::{ApiSettings, Config, https_url};
+pub use encryption::EncryptionFile;
+pub use networks::default_cluster_dns;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, anyhow};
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use tricorn_apiserver::ApiServer;
+use tricorn_cluster::ServerCertificates;
+use tricorn_cluster::join::{ServerMembership, join_server};
+use tricorn_cluster::protocol::Addon;
+use tricorn_registry::Registry;
+use tricorn_store::Store;
+use tricorn_store_rocksdb::RocksDisk;
+
+use crate::process::lock;
+use crate::store::{close_store, open_store};
+use leader::LeaderComponents;
+
+/// Runs a server until `stop` is cancelled or the store fails, then shuts it down gracefully.
+pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
+    let data_dir = &config.join.data_dir;
+    let _lock = lock::acquire(data_dir)?;
+    let _encryption_watch = AbortOnDropHandle::new(tokio::spawn(config.api.encryption.clone().watch()));
+    let listener = bind_api_port(&config).await?;
+    let new_settings = || networks::check_settings(&config.settings).map(|()| config.settings.clone());
+    let Some(membership) = join_server(&config.join, &RocksDisk::at(data_dir), new_settings, &stop).await? else { return Ok(()) };
+
+    let (api_url, names) = (https_url(config.advertise_address, config.api_port), api::server_names(&config, &membership.settings)?);
+    let certificates = Arc::new(ServerCertificates::issue(membership.keys.clone(), data_dir, api_url, names)?);
+    // Started before the store: certificates that were issued with a wrong clock would keep this server from ever finding a leader.
+    let _renewal = AbortOnDropHandle::new(tokio::spawn(certificates.clone().renew_periodically()));
+
+    let store_config = store::store_config(&config, &membership, &certificates)?;
+    let Some(store) = open_store(store_config, &stop).await.context("open the store")? else { return Ok(()) };
+    match membership.complete(&config.join, &store, &stop).await {
+        Ok(true) => serve(&config, &membership, &certificates, &store, listener, &stop).await?,
+        Ok(false) => {}
+        Err(error) => {
+            // Without a cancelled token, `close_store` would wait for the store to fail.
+            stop.cancel();
+            return close_store(&store, data_dir, &stop).await.and(Err(error));
+        }
+    }
+    close_store(&store, data_dir, &stop).await
+}
+
+/// Serves both APIs until `stop` is cancelled or the store fails.
+async fn serve(
+    config: &Config,
+    membership: &ServerMembership,
+    certificates: &Arc<ServerCertificates>,
+    store: &Store,
+    listener: TcpListener,
+    stop: &CancellationToken,
+) -> Result<()> {
+    let name = &config.join.name;
+    certificates.write_kubeconfig()?;
+    let registry = Registry::new(store.clone(), config.api.encryption.encryption.clone());
+    let api = ApiServer::start(api::api_config(config, membership, certificates, store)?, registry.clone());
+    let stop_etcd_api = CancellationToken::new();
+    let etcd_api = store::serve_etcd_api(config, &membership.keys, certificates, store, &stop_etcd_api).await?;
+    let listening = api.serve(listener, api::tls_config(&membership.keys, certificates)?).context("serve the API")?;
+    tracing::info!(server = name, api = https_url(config.advertise_address, config.api_port), "serving the Kubernetes API");
+
+    let controllers = Arc::new(tricorn_controllers::Config {
+        root_ca_pem: membership.keys.ca.certificate_pem().to_owned(),
+        cluster_cidr: membership.settings.cluster_cidr.clone(),
+        node_monitor_grace: config.node_monitor_grace,
+        local_storage: !config.disabled.contains(&Addon::LocalStorage),
+        ..tricorn_controllers::Config::default()
+    });
+    let stop_leader = CancellationToken::new();
+    let components = LeaderComponents { name: name.clone(), api: api.clone(), controllers };
+    let leader = tokio::spawn(leader::run(components, store.clone(), stop_leader.clone()));
+
+    tokio::select! {
+        () = stop.cancelled() => {}
+        _ = store.failure() => {}
+    }
+    tracing::info!(server = name, "shutting down");
+    // Leadership goes first, so that the other servers need no election timeout to take over.
+    store.step_down().await;
+    stop_leader.cancel();
+    leader.await.context("stop the controllers and the scheduler")?;
+    api.shutdown().await;
+    listening.shutdown().await;
+    stop_etcd_api.cancel();
+    etcd_api.closed().await;
+    registry.shutdown().await;
+    if let Some(audit) = &config.api.audit {
+        audit.flush().await;
+    }
+    Ok(())
+}
+
+/// Binds the API's port and checks that the store's ports are free, before anything is created.
+async fn bind_api_port(config: &Config) -> Result<TcpListener> {
+    let bind_error = |port: u16, flag: &str, error: std::io::Error| {
+        let address = SocketAddr::new(config.bind_address, port);
+        match error.kind() {
+            std::io::ErrorKind::AddrInUse => anyhow!("{address} is taken by another program: stop it, or choose another port with {flag}"),
+            _ => anyhow!("listen on {address}: {error}"),
+        }
+    };
+    for (port, flag) in [(config.etcd_port, "--etcd-port"), (config.peer_port, "--peer-port")] {
+        std::net::TcpListener::bind((config.bind_address, port)).map_err(|error| bind_error(port, flag, error))?;
+    }
+    let listener = TcpListener::bind((config.bind_address, config.api_port)).await;
+    listener.map_err(|error| bind_error(config.api_port, "--api-port", error))
+}

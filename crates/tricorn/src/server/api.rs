@@ -1,0 +1,70 @@
+//! The settings of a server's Kubernetes API.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use anyhow::Result;
+use tricorn_apiserver::ApiServerConfig;
+use tricorn_cluster::join::ServerMembership;
+use tricorn_cluster::protocol::{Addon, NetworkSettings};
+use tricorn_cluster::routes::{RouteState, router};
+use tricorn_cluster::{ClusterKeys, JoinTokens, ServerCertificates, ServerNames};
+use tricorn_meta::ServiceAddresses;
+use tricorn_pki::{Authorities, ClientAuth, client_config, server_config};
+use tricorn_store::Store;
+
+use super::config::Config;
+use super::networks::ipv4_network;
+use crate::process::open_files;
+
+/// The names for which the server's certificate must be valid.
+pub fn server_names(config: &Config, settings: &NetworkSettings) -> Result<ServerNames> {
+    let (network, prefix_bits) = ipv4_network(&settings.service_cidr, "--service-cidr")?;
+    Ok(ServerNames {
+        name: config.join.name.clone(),
+        address: config.advertise_address,
+        service: IpAddr::from(ServiceAddresses::new(network, prefix_bits).first()),
+        domain: settings.cluster_domain.clone(),
+        extra_sans: config.tls_san.clone(),
+    })
+}
+
+/// The API server's settings, including the routes under `/tricorn/v1/` and authentication with join tokens.
+pub fn api_config(
+    config: &Config,
+    membership: &ServerMembership,
+    certificates: &Arc<ServerCertificates>,
+    store: &Store,
+) -> Result<ApiServerConfig> {
+    let ServerMembership { keys, settings, .. } = membership;
+    let tokens = JoinTokens::new(store.clone(), keys.ca.hash());
+    let kubelet_tls = client_config(keys.ca.certificate_pem(), Some(certificates.kubelet_client.clone()), &["http/1.1"])?;
+    let mut api = config.api.apply_to(ApiServerConfig::new(config.advertise_address, config.api_port, keys.service_account.clone()));
+    api.name.clone_from(&config.join.name);
+    // The remaining quarter is for the etcd API and for streams to kubelets.
+    api.max_connections = open_files::connection_limit(api.max_connections, 12);
+    (api.service_network, api.service_prefix_bits) = ipv4_network(&settings.service_cidr, "--service-cidr")?;
+    api.cluster_dns = settings.cluster_dns.parse().ok();
+    api.reserve_cluster_dns = !config.disabled.contains(&Addon::Dns);
+    api.token_authenticator = Some(Arc::new(tokens.clone()));
+    api.kubelet_tls = Some(Arc::new(kubelet_tls));
+    api.extra_routes = router(RouteState {
+        name: config.join.name.clone(),
+        serving_names: server_names(config, settings)?.all(),
+        store: store.clone(),
+        encryption: config.api.encryption.encryption.clone(),
+        keys: keys.clone(),
+        certificates: certificates.clone(),
+        tokens,
+        settings: settings.clone(),
+        disabled: config.disabled.clone(),
+        api_port: config.api_port,
+    });
+    Ok(api)
+}
+
+/// The TLS settings of the API's listener. A client certificate is optional, since clients may use tokens instead.
+pub fn tls_config(keys: &ClusterKeys, certificates: &ServerCertificates) -> Result<Arc<rustls::ServerConfig>> {
+    let clients = ClientAuth::Optional(Authorities::new(keys.ca.certificate_pem())?);
+    Ok(Arc::new(server_config(certificates.server.clone(), &clients, &["h2", "http/1.1"])?))
+}

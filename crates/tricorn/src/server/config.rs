@@ -1,0 +1,82 @@
+//! The settings of a server, after its flags have been parsed.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tricorn_apiserver::{AllowedOrigin, ApiServerConfig, Audit, RuntimeConfig};
+use tricorn_cluster::join::ServerJoinConfig;
+use tricorn_cluster::protocol::{Addon, NetworkSettings};
+use tricorn_store::{AutoCompaction, Timing};
+
+use super::encryption::EncryptionFile;
+
+/// The settings of a server.
+pub struct Config {
+    /// Its name and data directory, and how it finds its cluster.
+    pub join: ServerJoinConfig,
+    /// The address at which others reach it.
+    pub advertise_address: IpAddr,
+    /// The address to listen on.
+    pub bind_address: IpAddr,
+    /// The port of the Kubernetes API.
+    pub api_port: u16,
+    /// The port of the etcd API.
+    pub etcd_port: u16,
+    /// The port for Raft traffic.
+    pub peer_port: u16,
+    /// Additional names for its certificate.
+    pub tls_san: Vec<String>,
+    /// The network settings of a new cluster. Ignored when the cluster exists.
+    pub settings: NetworkSettings,
+    /// The components that are switched off.
+    pub disabled: Vec<Addon>,
+    /// How long a node may miss heartbeats before it is marked unreachable.
+    pub node_monitor_grace: Duration,
+    /// The store's quota; 0 for no limit.
+    pub quota_bytes: u64,
+    /// How much history the store keeps.
+    pub auto_compaction: AutoCompaction,
+    /// The interval between two scrubs of the store's files; zero disables them.
+    pub scrub_interval: Duration,
+    /// Heartbeats and elections.
+    pub timing: Timing,
+    /// The limits on a request to the store.
+    pub limits: tricorn_mvcc::Limits,
+    /// The size of the store's cache.
+    pub cache_bytes: usize,
+    /// The settings of the Kubernetes API.
+    pub api: ApiSettings,
+}
+
+/// The API server's settings that come from flags. [`ApiServerConfig`] documents each.
+pub struct ApiSettings {
+    pub encryption: EncryptionFile,
+    pub audit: Option<Arc<Audit>>,
+    pub priority_and_fairness: bool,
+    pub max_reading_requests: usize,
+    pub max_mutating_requests: usize,
+    pub cors_allowed_origins: Vec<AllowedOrigin>,
+    pub goaway_chance: f64,
+    pub runtime_config: RuntimeConfig,
+}
+
+impl ApiSettings {
+    pub(super) fn apply_to(&self, defaults: ApiServerConfig) -> ApiServerConfig {
+        ApiServerConfig {
+            audit: self.audit.clone(),
+            priority_and_fairness: self.priority_and_fairness,
+            max_reading_requests: self.max_reading_requests,
+            max_mutating_requests: self.max_mutating_requests,
+            cors_allowed_origins: self.cors_allowed_origins.clone(),
+            goaway_chance: self.goaway_chance,
+            runtime_config: self.runtime_config.clone(),
+            ..defaults
+        }
+    }
+}
+
+/// The URL of a TLS listener.
+pub fn https_url(address: IpAddr, port: u16) -> String {
+    format!("https://{}", SocketAddr::new(address, port))
+}
