@@ -9,7 +9,7 @@ DATA_DIR ?= tricorn-data
 MINUTES ?= 60
 CARGO := cargo
 
-.PHONY: help up down status example build dist test test-long lint fix bench sim jepsen fuzz setup-build setup-dist setup-run setup-test setup-lint
+.PHONY: help up down status example build dist dist-pgo test test-long lint fix bench sim jepsen fuzz setup-build setup-dist setup-run setup-test setup-lint
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-9s %s\n", $$1, $$2}'
@@ -29,10 +29,12 @@ example: ## Run a web front end with PostgreSQL on the cluster of `make up`
 build: setup-build ## Build the release binary
 	$(CARGO) build --release --package tricorn
 
-dist: $(DIST) ## Build the binary to install on servers: optimized as a whole, and by what servers run, which takes long
+dist: setup-build ## Build target/tricorn, the binary to install, with link-time optimization
+	$(CARGO) build --profile dist --package tricorn
+	install $(TARGET)/dist/tricorn $(DIST)
 
-$(DIST): $(shell find Cargo.toml Cargo.lock .cargo crates proto deploy/dist deploy/examples/web.yaml -type f) | setup-build setup-dist
-	deploy/dist $(TARGET) $@
+dist-pgo: setup-build setup-dist ## The same with profile-guided optimization and BOLT: 90 minutes on two cores, and 11 GiB
+	deploy/dist $(TARGET) $(DIST)
 
 test: setup-build setup-run setup-test ## Install what the tests need and run all but the long ones
 	deploy/run-tests
@@ -43,26 +45,26 @@ test-long: setup-build setup-run setup-test ## Run the long simulations, fault r
 lint: setup-build setup-lint ## Check formatting, clippy, scripts, licences and the crates' layers; writes nothing
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --locked --workspace --all-targets --features tricorn-fuzz/guided -- -D warnings
-	$(CARGO) xtask house
+	$(CARGO) xtask check
 	$(CARGO) xtask schema-tables --check protobuf
 	deploy/lint-scripts
 	deploy/cargo-deny --log-level error check bans licenses sources
 
-fix: setup-build ## Format, and let clippy mend what it can
+fix: setup-build ## Format, and apply clippy's fixes
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
-bench: setup-run setup-test dist ## Measure, side by side with Debian's etcd, kube-apiserver and CoreDNS in the same run
+bench: setup-run setup-test dist ## Benchmark side by side with Debian's etcd, kube-apiserver and CoreDNS in the same run
 	upstream=$$(deploy/upstream) && coredns=$$(deploy/conda coredns=1.8.4) && \
 	  $(DIST) bench report $${upstream:+--kube-apiserver $$upstream/kube-apiserver} $${coredns:+--coredns $$coredns/coredns}
 
-sim: setup-build ## Play SEEDS seeds (1000) of the store under simulation, from SEED (1) on
+sim: setup-build ## Simulate the store with SEEDS seeds (1000), starting at SEED (1)
 	$(CARGO) run --release --package tricorn-sim -- --seeds $(or $(SEEDS),1000) --seed $(or $(SEED),1)
 
 jepsen: setup-run setup-test build ## Workloads, faults and checkers against real members, for MINUTES (root); runs are kept in jepsen-store
 	$(CARGO) run --release --package tricorn-jepsen -- soak --binary $(abspath $(TRICORN)) --minutes $(MINUTES)
 
-fuzz: setup-build ## Give READERS of bytes from outside (all) what nobody meant, guided by what it reaches, for SECONDS_EACH (60)
+fuzz: setup-build ## Fuzz the parsers in READERS (all) with libFuzzer, for SECONDS_EACH (60) each
 	@deploy/setup fuzz
 	deploy/fuzz $(TARGET) $(or $(SECONDS_EACH),60) $(READERS)
 

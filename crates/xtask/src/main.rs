@@ -1,7 +1,4 @@
-//! Checks and code generation of the house itself; nothing here is shipped.
-//!
-//! `cargo xtask house` reads the workspace graph and fails on an arrow that points up or on a library that is named
-//! outside the one room it belongs to, and on documents that name what is not there. `cargo xtask --help` lists the rest.
+//! Workspace checks and code generation. Nothing here is shipped; `cargo xtask --help` lists the tasks.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -11,9 +8,11 @@ use clap::{Parser, Subcommand, ValueEnum};
 
 mod docs;
 mod fields_table;
-mod house;
+mod folders;
+mod layers;
 mod merge_table;
 mod protobuf_table;
+mod tree;
 
 // For its effect on Cargo's features alone.
 #[cfg(test)]
@@ -21,7 +20,7 @@ use workspace_hack as _;
 
 /// The command line of xtask.
 #[derive(Parser)]
-#[command(about = "Checks and code generation of the house itself")]
+#[command(about = "Workspace checks and code generation")]
 struct Arguments {
     #[command(subcommand)]
     task: Task,
@@ -30,17 +29,17 @@ struct Arguments {
 /// What xtask can do.
 #[derive(Subcommand)]
 enum Task {
-    /// Check that dependencies point downwards, that each library is named only where it may be, and that what documents name is there.
-    House,
+    /// Check the layers of crates, the order and size of folders, and the paths that documents name.
+    Check,
     /// Generate the tables of the schema crate from published packages.
     SchemaTables {
-        /// Only say whether the tables are what would be written.
+        /// Fail if a table is out of date, and write nothing.
         #[arg(long)]
         check: bool,
-        /// The folder `k8s.io` with the Go modules of the API level; without it the table of fields is left as it is.
+        /// The `k8s.io` folder with the Go modules of the API level. Without it the fields table is skipped.
         #[arg(long, required_if_eq("table", "fields"))]
         go_modules: Option<PathBuf>,
-        /// Only this one; all of them without it.
+        /// The table to generate; all by default.
         #[arg(value_enum)]
         table: Option<Table>,
     },
@@ -49,7 +48,7 @@ enum Task {
 /// The tables of the schema crate that are generated.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Table {
-    /// When fields are written, and what they may be. The table of protobuf is made with it: make that afterwards.
+    /// When fields are written, and their enum values. Regenerate the protobuf table afterwards: it depends on this one.
     Fields,
     /// How lists and maps merge; needs python3 with pip.
     Merge,
@@ -59,7 +58,7 @@ enum Table {
 
 fn main() -> ExitCode {
     let outcome = match Arguments::parse().task {
-        Task::House => house::check().and_then(|()| docs::check()),
+        Task::Check => check(),
         Task::SchemaTables { check, go_modules, table } => tables(check, go_modules.as_deref(), table),
     };
     match outcome {
@@ -71,27 +70,36 @@ fn main() -> ExitCode {
     }
 }
 
-/// Makes or checks the tables; the first that fails is the answer.
+/// Runs all checks and reports every problem at once.
+fn check() -> anyhow::Result<()> {
+    let tree = tree::read()?;
+    let problems = [layers::check()?, folders::check(&tree), docs::check(&tree)].concat();
+    ensure!(problems.is_empty(), "the workspace check failed:\n  {}", problems.join("\n  "));
+    eprintln!("xtask: layers, folders and documents are in order");
+    Ok(())
+}
+
+/// Generates or checks the tables, and stops at the first failure.
 fn tables(check: bool, go_modules: Option<&Path>, only: Option<Table>) -> anyhow::Result<()> {
     let wanted = |table| only.is_none_or(|only| only == table);
     if let Some(modules) = go_modules.filter(|_| wanted(Table::Fields)) {
-        settle("fields", &fields_table::table(modules, tricorn_schema::definitions().names())?, check)?;
+        write_table("fields", &fields_table::table(modules, tricorn_schema::definitions().names())?, check)?;
     }
     if wanted(Table::Protobuf) {
-        settle("protobuf", &protobuf_table::table()?, check)?;
+        write_table("protobuf", &protobuf_table::table()?, check)?;
     }
     if wanted(Table::Merge) {
-        settle("merge", &merge_table::table()?, check)?;
+        write_table("merge", &merge_table::table()?, check)?;
     }
     Ok(())
 }
 
-/// Writes a table, or with `check` only says whether it is what would be written.
-fn settle(name: &str, made: &str, check: bool) -> anyhow::Result<()> {
+/// Writes a table. With `check`, fails instead if the file differs.
+fn write_table(name: &str, text: &str, check: bool) -> anyhow::Result<()> {
     let path = format!("crates/schema/tables/{name}");
-    if std::fs::read_to_string(&path).is_ok_and(|there| there == made) {
+    if std::fs::read_to_string(&path).is_ok_and(|current| current == text) {
         return Ok(());
     }
-    ensure!(!check, "{path} is not what its source says: run `cargo xtask schema-tables`");
-    std::fs::write(&path, made).with_context(|| format!("write {path}"))
+    ensure!(!check, "{path} is out of date: run `cargo xtask schema-tables`");
+    std::fs::write(&path, text).with_context(|| format!("write {path}"))
 }

@@ -1,4 +1,4 @@
-//! The messages as the crate `k8s-pb` has them: read from its source, so that nothing of ours is built with it.
+//! Reads the protobuf messages from the source of the `k8s-pb` crate, so that the product need not link it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,30 +7,30 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-/// The crate. Which version it is says `Cargo.lock`.
+/// `Cargo.lock` pins its version.
 const CRATE: &str = "k8s-pb";
 
 /// One field of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Field {
-    /// Its number on the wire.
+    /// The protobuf tag.
     pub tag: u32,
-    /// What Rust calls it.
+    /// The Rust field name.
     pub name: String,
-    /// How often it is there.
+    /// Single, repeated or map.
     pub shape: Shape,
     /// `string`, `int32`, ..., or the path of a message.
     pub of: Type,
 }
 
-/// How often a field is there.
+/// The cardinality of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
     /// At most once.
     One,
     /// Any number of times.
     List,
-    /// By strings.
+    /// A map with string keys.
     Map,
 }
 
@@ -46,7 +46,7 @@ pub enum Type {
 /// The messages by path.
 pub type Messages = BTreeMap<String, Vec<Field>>;
 
-/// Reads the source of the crate, which cargo knows where to find.
+/// Finds the crate's source through Cargo and reads its messages.
 pub fn read() -> Result<Messages> {
     let root = find()?;
     let mut messages = Messages::new();
@@ -82,7 +82,7 @@ fn read_folder(folder: &Path, path: &mut Vec<String>, messages: &mut Messages) -
     Ok(())
 }
 
-/// Reads one module: what prost generates has every structure at the first column, and in it an attribute before every field.
+/// Reads one prost-generated module: structs start in column one, and each field has one attribute.
 fn read_module(text: &str, path: &[String], messages: &mut Messages) -> Result<()> {
     let code: Vec<&str> = text.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
     let code = code.join("\n");

@@ -1,10 +1,9 @@
-//! What the crate of messages does not have yet.
+//! Fields that are newer than the Kubernetes release of the `k8s-pb` crate.
 
 use super::source::{Field, Messages, Shape, Type};
 
-/// Fields that came after the release whose messages the crate has: message, tag, name, how often, type. Their tags are in upstream's
-/// `generated.proto`.
-const LATER: &[(&str, u32, &str, Shape, &str)] = &[
+/// Message, tag, name, cardinality and type. The tags are from upstream's `generated.proto`.
+const NEWER_FIELDS: &[(&str, u32, &str, Shape, &str)] = &[
     ("api.core.v1.NodeAllocatableResourceClaimStatus", 1, "resource_claim_name", Shape::One, "string"),
     ("api.core.v1.NodeAllocatableResourceClaimStatus", 2, "containers", Shape::List, "string"),
     ("api.core.v1.NodeAllocatableResourceClaimStatus", 3, "resources", Shape::Map, "apimachinery.pkg.api.resource.Quantity"),
@@ -33,7 +32,7 @@ const LATER: &[(&str, u32, &str, Shape, &str)] = &[
 
 /// Adds the fields that the crate does not have.
 pub fn add(messages: &mut Messages) {
-    for (message, tag, name, shape, of) in LATER {
+    for (message, tag, name, shape, of) in NEWER_FIELDS {
         let of = if of.contains('.') { Type::Message((*of).to_owned()) } else { Type::Scalar((*of).to_owned()) };
         let fields = messages.entry((*message).to_owned()).or_default();
         if fields.iter().all(|field| field.tag != *tag) {
