@@ -1,4 +1,4 @@
-//! One error for a request to the API: which operation, on which object, and why it failed.
+//! The error of an API request: the operation, the object and the cause.
 
 use kube::core::Status;
 use kube::core::response::StatusCause;
@@ -7,16 +7,16 @@ use kube::core::response::StatusCause;
 #[derive(Debug, thiserror::Error)]
 #[error("{operation} {object}: {}", message(.source))]
 pub struct RequestError {
-    /// What was tried, such as "create" or "update status".
+    /// The operation, such as "create" or "update status".
     pub operation: &'static str,
-    /// The object it was tried on, such as "Pod default/web-1".
+    /// The object, such as "Pod default/web-1".
     pub object: String,
-    /// What the client or the server answered.
+    /// The error from the client or the server.
     #[source]
     pub source: kube::Error,
 }
 
-/// The server's own words where it answered, the client's otherwise.
+/// The message of the server's `Status`, or else that of the client's error.
 fn message(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message.clone(),
@@ -25,7 +25,7 @@ fn message(error: &kube::Error) -> String {
 }
 
 impl RequestError {
-    /// Why it failed, without what was tried: as events and conditions tell of it.
+    /// The cause without the operation and the object, for events and conditions.
     pub fn message(&self) -> String {
         message(&self.source)
     }
@@ -37,7 +37,7 @@ impl RequestError {
         }
     }
 
-    /// The object is not there, or its whole kind is not: of that a server says no more than the code.
+    /// The object or its resource does not exist. This checks the code, because the 404 for an unknown resource has no reason.
     pub fn is_not_found(&self) -> bool {
         self.status().is_some_and(|status| status.code == 404)
     }
@@ -47,32 +47,33 @@ impl RequestError {
         self.status().is_some_and(Status::is_already_exists)
     }
 
-    /// Somebody else changed the object in between: read again and retry.
+    /// The object was modified concurrently: read it again and retry.
     pub fn is_conflict(&self) -> bool {
         self.status().is_some_and(Status::is_conflict)
     }
 
-    /// The server has said that the trouble is its own.
+    /// The server responded with a 5xx code.
+    // RENAME: is_server_error
     pub fn is_of_server(&self) -> bool {
         self.status().is_some_and(|status| status.code >= 500)
     }
 
-    /// The object is not there any more, though another one may have its name by now: see [`is_gone`].
+    /// The object was deleted, and may have been replaced by another of the same name. See [`is_gone`].
     pub fn is_gone(&self) -> bool {
         self.status().is_some_and(is_gone)
     }
 
-    /// The server refuses the object as it stands: trying again unchanged is useless.
+    /// The object failed validation, so a retry without a change is useless.
     pub fn is_invalid(&self) -> bool {
         self.status().is_some_and(Status::is_invalid)
     }
 
-    /// The caller may not do this, or admission or quota said no.
+    /// Authorization, admission or a quota denied the request.
     pub fn is_forbidden(&self) -> bool {
         self.status().is_some_and(Status::is_forbidden)
     }
 
-    /// The namespace that the object was to be made in is being deleted.
+    /// The object's namespace is being deleted.
     pub fn is_namespace_terminating(&self) -> bool {
         self.status()
             .and_then(|status| status.details.as_ref())
@@ -80,15 +81,25 @@ impl RequestError {
     }
 }
 
-/// Whether this is the answer to a patch that names an object by its uid, and comes too late.
+/// Whether `status` rejects a patch with a `metadata.uid` because that object was deleted or replaced.
 pub fn is_gone(status: &Status) -> bool {
     let is_uid = |cause: &StatusCause| cause.field == "metadata.uid";
     status.code == 404 || status.is_invalid() && status.details.as_ref().is_some_and(|details| details.causes.iter().any(is_uid))
 }
 
-/// Gives a bare client error the operation and the object that it belongs to.
+/// Whether the request got no response, or 503 or 504. Callers retry without a warning, since the [`remote`](crate::remote()) client logs an
+/// outage once for all of them.
+pub fn is_unavailable(error: &kube::Error) -> bool {
+    match error {
+        kube::Error::Api(status) => matches!(status.code, 503 | 504),
+        kube::Error::Service(_) | kube::Error::HyperError(_) | kube::Error::ReadEvents(_) => true,
+        _ => false,
+    }
+}
+
+/// Adds the operation and the object to a client error.
 pub trait Context<T> {
-    /// Names what was tried, and on what.
+    /// Wraps the error in a [`RequestError`].
     fn context(self, operation: &'static str, object: impl FnOnce() -> String) -> Result<T, RequestError>;
 }
 

@@ -1,4 +1,4 @@
-//! Events for people to read: recorded without waiting, repeated ones counted in one object, chatty objects slowed.
+//! The event recorder. Recording never blocks, repeats of an event increment its count, and each object is rate-limited.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -19,27 +19,27 @@ use tracing::debug;
 
 use crate::objects::Objects;
 
-/// Events that are written at once. Those of one object have the same writer, and so keep their order.
+/// Concurrent event writers. The events of one object go to the same writer, which keeps their order.
 const WRITERS: usize = 16;
 /// Events that may wait for a writer; more are dropped, since an event is never worth a stalled controller.
 const QUEUE_EVENTS: usize = 256;
-/// Distinct events that a writer remembers for counting repetitions, and objects for their budgets; the older half is forgotten at the limit.
-const REMEMBERED_EVENTS: usize = 4096 / WRITERS;
-/// Events of one kind in a burst that one object, or one part of it, may cause: no chatter keeps the first warning from being told.
+/// Entries in each of a writer's two caches. At this limit the older half is evicted.
+const MAX_CACHE_ENTRIES: usize = 4096 / WRITERS;
+/// Size of the token bucket of one [`RateLimitKey`]. Normal events and warnings have separate buckets, so that noise cannot hide a warning.
 const BURST_EVENTS: f64 = 25.0;
-/// Seconds until an object that has used up its burst may cause another event.
+/// Seconds in which a bucket gains one token.
 const REFILL_SECONDS: f64 = 300.0;
 /// Repetitions after this many seconds start a new event object.
 const AGGREGATION_SECONDS: u64 = 3600;
 /// Longest message that the API accepts, in bytes.
-const MESSAGE_BYTES: usize = 1024;
+const MAX_MESSAGE_BYTES: usize = 1024;
 
-/// Whether an event tells of normal work or of trouble.
+/// The `type` of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EventKind {
-    /// Normal work.
+    /// Normal operation.
     Normal,
-    /// Trouble that somebody may have to look at.
+    /// A problem that may need attention.
     Warning,
 }
 
@@ -53,7 +53,7 @@ impl EventKind {
 }
 
 #[derive(Clone, Debug)]
-struct Draft {
+struct PendingEvent {
     about: ObjectReference,
     kind: EventKind,
     reason: String,
@@ -61,9 +61,9 @@ struct Draft {
     source: EventSource,
 }
 
-/// Events that have one budget.
+/// Events with the same key share a token bucket.
 #[derive(PartialEq, Eq, Hash)]
-struct Topic {
+struct RateLimitKey {
     component: String,
     uid: String,
     name: String,
@@ -71,10 +71,10 @@ struct Topic {
     kind: EventKind,
 }
 
-impl Draft {
-    fn topic(&self) -> Topic {
+impl PendingEvent {
+    fn rate_limit_key(&self) -> RateLimitKey {
         let (about, text) = (&self.about, |text: &Option<String>| text.clone().unwrap_or_default());
-        Topic {
+        RateLimitKey {
             component: text(&self.source.component),
             uid: text(&about.uid),
             name: text(&about.name),
@@ -84,15 +84,15 @@ impl Draft {
     }
 }
 
-/// Events that are counted in one object.
+/// Events with the same key are counted in one Event object.
 #[derive(PartialEq, Eq, Hash)]
-struct Sameness {
-    topic: Topic,
+struct AggregationKey {
+    rate_limit_key: RateLimitKey,
     reason: String,
     message: String,
 }
 
-struct Known {
+struct RecordedEvent {
     namespace: String,
     name: String,
     count: i32,
@@ -103,13 +103,13 @@ struct Known {
 /// Records events under one component's name. Clones share the queue; [`Recorder::named`] changes the name.
 #[derive(Clone)]
 pub struct Recorder {
-    writers: Arc<[mpsc::Sender<Draft>; WRITERS]>,
+    writers: Arc<[mpsc::Sender<PendingEvent>; WRITERS]>,
     source: EventSource,
 }
 
 impl Recorder {
-    /// A recorder for `component` on `host` (empty where that means nothing), and the work that writes its events until
-    /// `shutdown`; whoever calls must own and run that work.
+    /// Returns a recorder for `component` on `host` (which may be empty), and the future that writes its events until `shutdown`.
+    /// The caller must run that future.
     pub fn new(
         client: kube::Client,
         component: &str,
@@ -120,14 +120,14 @@ impl Recorder {
         let mut work = Vec::new();
         let writers = std::array::from_fn(|_| {
             let (sender, receiver) = mpsc::channel(QUEUE_EVENTS);
-            let writer = Writer { objects: Objects::new(client.clone(), component), known: HashMap::new(), budgets: HashMap::new() };
+            let writer = Writer { objects: Objects::new(client.clone(), component), recorded: HashMap::new(), buckets: HashMap::new() };
             work.push(writer.run(receiver, shutdown.clone()));
             sender
         });
         (Self { writers: Arc::new(writers), source }, FuturesUnordered::from_iter(work).collect())
     }
 
-    /// A recorder whose events go nowhere, for tests of what uses one.
+    /// A recorder that discards its events, for tests.
     pub fn silent() -> Self {
         Self { writers: Arc::new(std::array::from_fn(|_| mpsc::channel(1).0)), source: EventSource::default() }
     }
@@ -147,43 +147,43 @@ impl Recorder {
     /// Records an event about the object that `about` points to, or about a part of it (`field_path`).
     pub fn event_about(&self, about: ObjectReference, kind: EventKind, reason: &str, message: impl Into<String>) {
         let mut message = message.into();
-        if message.len() > MESSAGE_BYTES {
-            message.truncate(tricorn_meta::field::beginning(&message, MESSAGE_BYTES - 3).len());
+        if message.len() > MAX_MESSAGE_BYTES {
+            message.truncate(tricorn_meta::field::beginning(&message, MAX_MESSAGE_BYTES - 3).len());
             message.push_str("...");
         }
         let writer = BuildHasherDefault::<DefaultHasher>::default().hash_one(&about.name) % WRITERS as u64;
-        let draft = Draft { about, kind, reason: reason.to_owned(), message, source: self.source.clone() };
-        if self.writers[usize::try_from(writer).unwrap_or(0)].try_send(draft).is_err() {
-            debug!(reason, "event dropped: too many are waiting");
+        let pending = PendingEvent { about, kind, reason: reason.to_owned(), message, source: self.source.clone() };
+        if self.writers[usize::try_from(writer).unwrap_or(0)].try_send(pending).is_err() {
+            debug!(reason, "dropped an event: the queue is full");
         }
     }
 }
 
 struct Writer {
     objects: Objects,
-    known: HashMap<Sameness, Known>,
-    budgets: HashMap<Topic, (f64, Instant)>,
+    recorded: HashMap<AggregationKey, RecordedEvent>,
+    buckets: HashMap<RateLimitKey, (f64, Instant)>,
 }
 
 impl Writer {
-    async fn run(mut self, mut receiver: mpsc::Receiver<Draft>, shutdown: CancellationToken) {
+    async fn run(mut self, mut receiver: mpsc::Receiver<PendingEvent>, shutdown: CancellationToken) {
         loop {
-            let draft = tokio::select! {
+            let pending = tokio::select! {
                 () = shutdown.cancelled() => return,
-                draft = receiver.recv() => draft,
+                pending = receiver.recv() => pending,
             };
-            let Some(draft) = draft else { return };
+            let Some(pending) = pending else { return };
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = self.write(draft) => {}
+                () = self.write(pending) => {}
             }
         }
     }
 
-    /// Takes one event from the budget of its topic; false if that is used up.
-    fn may_speak(&mut self, draft: &Draft, now: Instant) -> bool {
-        make_room(&mut self.budgets, |(_, last)| *last);
-        let (tokens, last) = self.budgets.entry(draft.topic()).or_insert((BURST_EVENTS, now));
+    /// Takes a token from the event's bucket. Returns false if the bucket is empty.
+    fn take_token(&mut self, pending: &PendingEvent, now: Instant) -> bool {
+        evict_if_full(&mut self.buckets, |(_, last)| *last);
+        let (tokens, last) = self.buckets.entry(pending.rate_limit_key()).or_insert((BURST_EVENTS, now));
         *tokens = (*tokens + now.duration_since(*last).as_secs_f64() / REFILL_SECONDS).min(BURST_EVENTS);
         *last = now;
         if *tokens < 1.0 {
@@ -193,63 +193,65 @@ impl Writer {
         true
     }
 
-    async fn write(&mut self, draft: Draft) {
+    async fn write(&mut self, pending: PendingEvent) {
         let now = Instant::now();
-        let may_speak = self.may_speak(&draft, now);
-        make_room(&mut self.known, |known| known.last);
-        let sameness = Sameness { topic: draft.topic(), reason: draft.reason.clone(), message: draft.message.clone() };
-        let recent = |known: &&mut Known| now.duration_since(known.first) < Duration::from_secs(AGGREGATION_SECONDS);
-        let mut known = self.known.get_mut(&sameness).filter(recent);
-        // What is not told is counted all the same, and shows the next time.
-        if let Some(known) = &mut known {
-            (known.count, known.last) = (known.count.saturating_add(1), now);
+        let is_allowed = self.take_token(&pending, now);
+        evict_if_full(&mut self.recorded, |recorded| recorded.last);
+        let aggregation_key =
+            AggregationKey { rate_limit_key: pending.rate_limit_key(), reason: pending.reason.clone(), message: pending.message.clone() };
+        let recent = |recorded: &&mut RecordedEvent| now.duration_since(recorded.first) < Duration::from_secs(AGGREGATION_SECONDS);
+        let mut recorded = self.recorded.get_mut(&aggregation_key).filter(recent);
+        // A suppressed event is counted too, and shows in the next update.
+        if let Some(recorded) = &mut recorded {
+            (recorded.count, recorded.last) = (recorded.count.saturating_add(1), now);
         }
-        if !may_speak {
+        if !is_allowed {
             return;
         }
-        if let Some(known) = known {
-            let patch = json!({"count": known.count, "lastTimestamp": Time(Timestamp::now())});
-            match self.objects.merge::<Event>(Some(&known.namespace), &known.name, patch).await {
+        if let Some(recorded) = recorded {
+            let patch = json!({"count": recorded.count, "lastTimestamp": Time(Timestamp::now())});
+            match self.objects.merge::<Event>(Some(&recorded.namespace), &recorded.name, patch).await {
                 Ok(_) => return,
                 Err(error) if error.is_not_found() => {}
                 Err(error) => {
-                    debug!(%error, "event not counted");
+                    debug!(%error, "failed to update an event");
                     return;
                 }
             }
         }
-        let event = new_event(&draft, Timestamp::now());
+        let event = new_event(&pending, Timestamp::now());
         match self.objects.create(&event).await {
             Ok(created) => {
                 let namespace = created.metadata.namespace.unwrap_or_default();
                 let name = created.metadata.name.unwrap_or_default();
-                self.known.insert(sameness, Known { namespace, name, count: 1, first: now, last: now });
+                self.recorded.insert(aggregation_key, RecordedEvent { namespace, name, count: 1, first: now, last: now });
             }
-            Err(error) => debug!(%error, "event not written"),
+            // Not a warning: events are best effort, and a terminating namespace refuses all of them.
+            Err(error) => debug!(%error, "failed to create an event"),
         }
     }
 }
 
-/// Forgets the half of what is remembered that was `last` used longest ago, once it is as much as may be.
-fn make_room<K, V>(remembered: &mut HashMap<K, V>, last: impl Fn(&V) -> Instant) {
-    if remembered.len() >= REMEMBERED_EVENTS {
-        let mut times: Vec<_> = remembered.values().map(&last).collect();
-        let middle = *times.select_nth_unstable(remembered.len() / 2).1;
-        remembered.retain(|_, one| last(one) > middle);
+/// Evicts the least recently used half of a full cache. `last` returns when an entry was last used.
+fn evict_if_full<K, V>(cache: &mut HashMap<K, V>, last: impl Fn(&V) -> Instant) {
+    if cache.len() >= MAX_CACHE_ENTRIES {
+        let mut times: Vec<_> = cache.values().map(&last).collect();
+        let middle = *times.select_nth_unstable(cache.len() / 2).1;
+        cache.retain(|_, one| last(one) > middle);
     }
 }
 
-fn new_event(draft: &Draft, now: Timestamp) -> Event {
-    let involved = draft.about.name.clone().unwrap_or_default();
-    let namespace = draft.about.namespace.clone().filter(|ns| !ns.is_empty()).unwrap_or_else(|| "default".to_owned());
+fn new_event(pending: &PendingEvent, now: Timestamp) -> Event {
+    let involved = pending.about.name.clone().unwrap_or_default();
+    let namespace = pending.about.namespace.clone().filter(|ns| !ns.is_empty()).unwrap_or_else(|| "default".to_owned());
     let mut event = Event {
-        involved_object: draft.about.clone(),
-        reason: Some(draft.reason.clone()),
-        message: Some(draft.message.clone()),
-        type_: Some(draft.kind.as_str().to_owned()),
-        source: Some(draft.source.clone()),
-        reporting_component: draft.source.component.clone(),
-        reporting_instance: Some(draft.source.host.clone().unwrap_or_default()),
+        involved_object: pending.about.clone(),
+        reason: Some(pending.reason.clone()),
+        message: Some(pending.message.clone()),
+        type_: Some(pending.kind.as_str().to_owned()),
+        source: Some(pending.source.clone()),
+        reporting_component: pending.source.component.clone(),
+        reporting_instance: Some(pending.source.host.clone().unwrap_or_default()),
         first_timestamp: Some(Time(now)),
         last_timestamp: Some(Time(now)),
         count: Some(1),
@@ -265,8 +267,8 @@ mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
 
-    fn about(node: &str) -> Draft {
-        Draft {
+    fn about(node: &str) -> PendingEvent {
+        PendingEvent {
             about: ObjectReference { name: Some(node.into()), kind: Some("Node".into()), ..Default::default() },
             kind: EventKind::Normal,
             reason: "NodeReady".into(),
@@ -276,41 +278,41 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_chatty_object_stays_silent_however_many_others_come_and_go() {
-        let nobody = tower::service_fn(|_| std::future::pending::<Result<http::Response<kube::client::Body>, std::io::Error>>());
-        let objects = Objects::new(kube::Client::new(nobody, "default"), "test");
-        let (mut writer, begun, mut said) = (Writer { objects, known: HashMap::new(), budgets: HashMap::new() }, Instant::now(), 0.0);
-        for turn in 0..2000 {
-            let now = begun + Duration::from_millis(turn);
-            assert!(writer.may_speak(&about(&turn.to_string()), now));
-            said += f64::from(writer.may_speak(&about("chatty"), now));
-            assert!(writer.budgets.len() <= REMEMBERED_EVENTS);
+    async fn a_noisy_object_stays_rate_limited_across_cache_evictions() {
+        let unresponsive = tower::service_fn(|_| std::future::pending::<Result<http::Response<kube::client::Body>, std::io::Error>>());
+        let objects = Objects::new(kube::Client::new(unresponsive, "default"), "test");
+        let (mut writer, start, mut allowed) = (Writer { objects, recorded: HashMap::new(), buckets: HashMap::new() }, Instant::now(), 0.0);
+        for step in 0..2000 {
+            let now = start + Duration::from_millis(step);
+            assert!(writer.take_token(&about(&step.to_string()), now));
+            allowed += f64::from(writer.take_token(&about("chatty"), now));
+            assert!(writer.buckets.len() <= MAX_CACHE_ENTRIES);
         }
-        assert_eq!(said, BURST_EVENTS);
+        assert_eq!(allowed, BURST_EVENTS);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_kept_back_is_counted_and_keeps_no_other_topic_from_being_told() {
-        let (heard, mut bodies) = mpsc::unbounded_channel();
+    async fn suppressed_events_are_counted_and_do_not_limit_other_keys() {
+        let (counts_sender, mut bodies) = mpsc::unbounded_channel();
         let server = tower::service_fn(move |request: http::Request<kube::client::Body>| {
-            let heard = heard.clone();
+            let counts_sender = counts_sender.clone();
             async move {
                 let body: serde_json::Value = serde_json::from_slice(&request.into_body().collect_bytes().await.unwrap()).unwrap();
-                heard.send(body["count"].as_u64().unwrap()).unwrap();
+                counts_sender.send(body["count"].as_u64().unwrap()).unwrap();
                 let stored = json!({"metadata": {"name": "e", "namespace": "default"}, "involvedObject": {}}).to_string();
                 Ok::<_, std::io::Error>(http::Response::new(kube::client::Body::from(stored.into_bytes())))
             }
         });
         let objects = Objects::new(kube::Client::new(server, "default"), "test");
-        let mut writer = Writer { objects, known: HashMap::new(), budgets: HashMap::new() };
+        let mut writer = Writer { objects, recorded: HashMap::new(), buckets: HashMap::new() };
         let mut counts = || Vec::from_iter(std::iter::from_fn(|| bodies.try_recv().ok()));
         for _ in 0..40 {
             writer.write(about("w1")).await;
         }
         assert_eq!(counts(), Vec::from_iter(1..=25));
         let part = ObjectReference { field_path: Some("spec".into()), ..about("w1").about };
-        writer.write(Draft { kind: EventKind::Warning, ..about("w1") }).await;
-        writer.write(Draft { about: part, ..about("w1") }).await;
+        writer.write(PendingEvent { kind: EventKind::Warning, ..about("w1") }).await;
+        writer.write(PendingEvent { about: part, ..about("w1") }).await;
         tokio::time::advance(Duration::from_secs_f64(REFILL_SECONDS)).await;
         writer.write(about("w1")).await;
         assert_eq!(counts(), [1, 1, 41]);

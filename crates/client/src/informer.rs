@@ -14,11 +14,11 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::follow;
+use crate::reflect;
 
 pub use index::Index;
 
-/// Where an object lives: its namespace (empty for cluster-scoped kinds) and its name.
+/// The key of an object in a cache or a work queue.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Key {
     /// Namespace, empty for cluster-scoped kinds.
@@ -51,10 +51,10 @@ impl std::fmt::Display for Key {
     }
 }
 
-/// What happened to one object of the cache.
+/// A change to one object of the cache.
 #[derive(Debug)]
 pub enum Change<K> {
-    /// It is new here.
+    /// The object is new to the cache.
     Added(Arc<K>),
     /// It changed from `old` to `new`.
     Updated {
@@ -63,7 +63,7 @@ pub enum Change<K> {
         /// After.
         new: Arc<K>,
     },
-    /// It is gone; this is the last version seen.
+    /// The object was deleted. This is its last known version.
     Deleted(Arc<K>),
 }
 
@@ -75,7 +75,7 @@ impl<K> Change<K> {
         }
     }
 
-    /// The version before, where there was one.
+    /// The previous version, for an update.
     pub fn old(&self) -> Option<&Arc<K>> {
         match self {
             Self::Updated { old, .. } => Some(old),
@@ -108,7 +108,7 @@ struct State<K> {
 
 struct Inner<K> {
     state: RwLock<State<K>>,
-    /// Locked while an event is stored and delivered, so that a handler added later misses and repeats nothing. `None` once the feed
+    /// Locked while an event is stored and delivered, so that a handler added later misses and repeats nothing. `None` once the watch
     /// has ended, which breaks the reference cycle from handler to controller to informer.
     handlers: Mutex<Option<Vec<Handler<K>>>>,
     synced: watch::Sender<bool>,
@@ -132,7 +132,7 @@ impl<K: Resource + Send + Sync + 'static> Default for Informer<K> {
 }
 
 impl<K: Resource + Send + Sync + 'static> Informer<K> {
-    /// An empty cache that nothing feeds yet: see [`Informer::feed`].
+    /// An empty cache. [`Informer::run`] fills it.
     pub fn new() -> Self {
         let state = State { objects: BTreeMap::new(), by_owner: HashMap::new(), unowned: BTreeSet::new(), indexes: HashMap::new() };
         Self {
@@ -189,13 +189,13 @@ impl<K: Resource + Send + Sync + 'static> Informer<K> {
         self.inner.state.read().objects.len()
     }
 
-    /// Whether there is none.
+    /// Whether the cache is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Calls `handler` for every object that is there, as added, and then for every change, in order. It runs on the
-    /// watching task, so it must be quick and must not wait; putting a key in a queue is what it is for.
+    /// Calls `handler` with `Added` for every cached object, and then with every change, in order. The handler runs on the watch's task
+    /// and must not block. It typically adds a key to a work queue.
     pub fn on_change(&self, handler: impl Fn(&Change<K>) + Send + Sync + 'static) {
         self.add_handler(Arc::new(handler));
     }
@@ -246,7 +246,7 @@ impl<K: Resource + Send + Sync + 'static> Informer<K> {
         let _ = synced.wait_for(|synced| *synced).await;
     }
 
-    /// Stores one object and tells the handlers. Public for tests and for feeding from other sources than a watch.
+    /// Stores one object and calls the handlers. Public for tests and for sources other than a watch.
     pub fn apply(&self, mut object: K) {
         object.meta_mut().managed_fields = None;
         let handlers = self.inner.handlers.lock();
@@ -259,7 +259,7 @@ impl<K: Resource + Send + Sync + 'static> Informer<K> {
         handlers.iter().flatten().for_each(|handler| handler(&change));
     }
 
-    /// Forgets one object and tells the handlers.
+    /// Removes one object and calls the handlers.
     pub fn remove(&self, object: K) {
         let handlers = self.inner.handlers.lock();
         if self.inner.state.write().remove(&Key::of(&object)).is_some() {
@@ -268,26 +268,26 @@ impl<K: Resource + Send + Sync + 'static> Informer<K> {
         }
     }
 
-    /// Makes the cache equal to `objects`, telling the handlers what differs, and marks it synced.
+    /// Makes the cache equal to `objects`, calls the handlers for the differences, and marks the cache as synced.
     pub fn replace_all(&self, objects: Vec<K>) {
         let mut absent: BTreeSet<Key> = self.inner.state.read().objects.keys().cloned().collect();
         for object in objects {
             let key = Key::of(&object);
             absent.remove(&key);
             match self.get(&key) {
-                // Another of the same name: who keeps something of the old one must hear that it has gone.
-                Some(known) if known.meta().uid != object.meta().uid => self.forget(&key),
+                // The object was recreated. Handlers that keep state for the old one must see its deletion.
+                Some(known) if known.meta().uid != object.meta().uid => self.remove_by_key(&key),
                 Some(known) if known.meta().resource_version == object.meta().resource_version => continue,
                 _ => {}
             }
             self.apply(object);
         }
-        absent.iter().for_each(|key| self.forget(key));
+        absent.iter().for_each(|key| self.remove_by_key(key));
         self.inner.synced.send_replace(true);
     }
 
-    /// Tells the handlers that an object has gone, as it was last known.
-    fn forget(&self, key: &Key) {
+    /// Removes an object, and calls the handlers with its last cached version.
+    fn remove_by_key(&self, key: &Key) {
         let handlers = self.inner.handlers.lock();
         let gone = self.inner.state.write().remove(key);
         if let Some(object) = gone {
@@ -298,19 +298,19 @@ impl<K: Resource + Send + Sync + 'static> Informer<K> {
 }
 
 impl<K: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static> Informer<K> {
-    /// Feeds the cache from a list and a watch until `shutdown`, retrying for as long as that takes.
-    pub async fn feed(self, api: Api<K>, config: watcher::Config, shutdown: CancellationToken) {
-        let mut fresh: Option<Vec<K>> = None;
-        follow(api, config, shutdown, |event| self.take(event, &mut fresh)).await;
+    /// Keeps the cache current with a list and a watch until `shutdown`. Failures are retried.
+    pub async fn run(self, api: Api<K>, config: watcher::Config, shutdown: CancellationToken) {
+        let mut listed: Option<Vec<K>> = None;
+        reflect(api, config, shutdown, |event| self.handle_event(event, &mut listed)).await;
         // Dropped after the lock is released, since a handler may hold subscriptions.
         let _handlers = self.inner.handlers.lock().take();
     }
 
-    fn take(&self, event: Event<K>, fresh: &mut Option<Vec<K>>) {
+    fn handle_event(&self, event: Event<K>, listed: &mut Option<Vec<K>>) {
         match event {
-            Event::Init => *fresh = Some(Vec::new()),
-            Event::InitApply(object) => fresh.get_or_insert_with(Vec::new).push(object),
-            Event::InitDone => self.replace_all(fresh.take().unwrap_or_default()),
+            Event::Init => *listed = Some(Vec::new()),
+            Event::InitApply(object) => listed.get_or_insert_with(Vec::new).push(object),
+            Event::InitDone => self.replace_all(listed.take().unwrap_or_default()),
             Event::Apply(object) => self.apply(object),
             Event::Delete(object) => self.remove(object),
         }
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relist_tells_only_what_differs() {
+    fn a_relist_reports_only_differences() {
         let informer = Informer::new();
         let log = record(&informer);
         informer.replace_all(vec![map("a", "1", None), map("b", "1", None), map("c", "1", None)]);
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relist_tells_another_object_of_the_same_name_from_a_change() {
+    fn a_relist_reports_a_recreated_object_as_deleted_and_added() {
         let (informer, mut another) = (Informer::new(), map("a", "2", None));
         another.metadata.uid = Some("another".into());
         let log = record(&informer);
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_handler_hears_of_everything_that_is_there() {
+    fn a_late_handler_sees_all_cached_objects() {
         let informer = Informer::new();
         informer.apply(map("a", "1", None));
         let log = record(&informer);
@@ -465,13 +465,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cache_goes_with_its_feed_though_its_handlers_hold_it() {
+    async fn a_stopped_informer_is_freed_although_its_handlers_reference_it() {
         let (informer, shutdown) = (Informer::<ConfigMap>::new(), CancellationToken::new());
         let hold = |own: Informer<ConfigMap>| informer.on_change(move |_| assert!(!own.is_empty()));
         hold(informer.clone());
         shutdown.cancel();
-        let away = tower::service_fn(async |_| Err::<http::Response<kube::client::Body>, _>(std::io::Error::other("away")));
-        informer.clone().feed(Api::all(kube::Client::new(away, "default")), watcher::Config::default(), shutdown).await;
+        let unreachable = tower::service_fn(async |_| Err::<http::Response<kube::client::Body>, _>(std::io::Error::other("away")));
+        informer.clone().run(Api::all(kube::Client::new(unreachable, "default")), watcher::Config::default(), shutdown).await;
         hold(informer.clone());
         assert_eq!(Arc::strong_count(&informer.inner), 1);
     }

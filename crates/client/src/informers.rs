@@ -36,7 +36,7 @@ struct Inner {
     tasks: TaskTracker,
 }
 
-/// Shared informers, each started when it is first asked for.
+/// The shared informer factory. Each informer starts on first use.
 #[derive(Clone)]
 pub struct Informers {
     inner: Arc<Inner>,
@@ -47,7 +47,7 @@ struct MetadataWatch {
     _stop: DropGuard,
 }
 
-/// A share in the metadata informer of one resource. The watch ends when the last share is dropped.
+/// A handle to the metadata informer of one resource. The watch ends when the last handle is dropped.
 #[derive(Clone)]
 pub struct MetadataInformer(Arc<MetadataWatch>);
 
@@ -60,7 +60,7 @@ impl Deref for MetadataInformer {
 }
 
 impl Informers {
-    /// Informers that are fed through `client` until `shutdown`.
+    /// Informers that watch through `client` until `shutdown`.
     pub fn new(client: Client, shutdown: CancellationToken) -> Self {
         let (typed, metadata, watches) = Default::default();
         Self { inner: Arc::new(Inner { client, shutdown, typed, metadata, watches, tasks: TaskTracker::new() }) }
@@ -107,7 +107,7 @@ impl Informers {
         let informer = Informer::<K>::new();
         let config = watcher::Config { field_selector: field_selector.clone(), ..Default::default() };
         let (cache, url, client) = (informer.versions(), api.resource_url().to_owned(), self.inner.client.clone());
-        self.inner.tasks.spawn(informer.clone().feed(api, config, stop.clone()));
+        self.inner.tasks.spawn(informer.clone().run(api, config, stop.clone()));
         let is_current = move || {
             let (cache, client, request) = (cache.clone(), client.clone(), kube::core::Request::new(url.clone()));
             let params = kube::api::ListParams { field_selector: field_selector.clone(), ..Default::default() };
@@ -127,7 +127,7 @@ impl Informers {
         join_all(checks).await.into_iter().all(|is_current| is_current)
     }
 
-    /// Waits until every watch has stopped, after shutdown was asked for.
+    /// Waits until every watch has stopped after `shutdown`.
     pub async fn stopped(&self) {
         self.inner.tasks.close();
         self.inner.tasks.wait().await;

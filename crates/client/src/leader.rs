@@ -1,4 +1,4 @@
-//! Work that runs where the leader is, and nowhere else.
+//! Runs the controllers and the scheduler only on the server that is the Raft leader.
 
 use std::future::Future;
 use std::time::Duration;
@@ -7,21 +7,21 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-/// How long stopping work may take before it is dropped, in seconds.
-const STOP_DEADLINE_SECONDS: u64 = 10;
-/// Pause before work that ended by itself is started again, in milliseconds.
-const RESTART_PAUSE_MS: u64 = 1_000;
+/// How long cancelled work may take to stop before it is dropped.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay before work that returned or panicked is restarted.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-/// Whether this server leads, and in which term.
+/// Whether this server is the leader, and the term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
-    /// This server leads and has applied an entry of its own term.
+    /// This server is the leader and has applied an entry of its own term.
     pub is_leader: bool,
     /// The current term.
     pub term: u64,
 }
 
-/// Starts work whenever this server begins to lead, and stops it when it no longer does or when the term changes.
+/// Starts work whenever this server becomes the leader, and stops it when leadership is lost or the term changes.
 ///
 /// `start` is given the term, so that every write of the work can be fenced with it; the work must end soon after
 /// its token is cancelled and is dropped if it does not. Returns when `shutdown` is cancelled and the work has stopped.
@@ -33,35 +33,34 @@ where
     loop {
         let term = tokio::select! {
             () = shutdown.cancelled() => return,
-            led = leadership.wait_for(|now| now.is_leader) => match led {
+            changed = leadership.wait_for(|now| now.is_leader) => match changed {
                 Ok(now) => now.term,
                 Err(_) => return,
             },
         };
-        info!(term, "leading: starting controllers and scheduler");
+        info!(term, "became leader; starting controllers and scheduler");
         let token = shutdown.child_token();
-        // After a panic nothing of the work is used again: it begins anew.
-        let work = crate::survive("the work of the leader", start(term, token.clone()));
+        // A restart after a panic reuses no state.
+        let work = crate::survive("controllers and scheduler", start(term, token.clone()));
         tokio::pin!(work);
-        let mine = Leadership { is_leader: true, term };
+        let this_term = Leadership { is_leader: true, term };
         let ended_by_itself = tokio::select! {
             _ = &mut work => true,
             () = shutdown.cancelled() => false,
-            _ = leadership.wait_for(|now| *now != mine) => false,
+            _ = leadership.wait_for(|now| *now != this_term) => false,
         };
         token.cancel();
         if ended_by_itself {
-            warn!(term, "the work of the leader ended by itself; starting it again");
+            warn!(term, "controllers and scheduler stopped unexpectedly; restarting them");
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(Duration::from_millis(RESTART_PAUSE_MS)) => {}
+                () = tokio::time::sleep(RESTART_DELAY) => {}
             }
         } else {
-            let deadline = Duration::from_secs(STOP_DEADLINE_SECONDS);
-            if tokio::time::timeout(deadline, work).await.is_err() {
-                warn!(term, "the work of the leader did not stop in time and was dropped");
+            if tokio::time::timeout(STOP_TIMEOUT, work).await.is_err() {
+                warn!(term, "controllers and scheduler did not stop in time; aborted them");
             }
-            info!(term, "no longer leading: controllers and scheduler stopped");
+            info!(term, "stopped controllers and scheduler");
         }
     }
 }

@@ -1,12 +1,10 @@
-//! How Tricorn's components reach the Kubernetes API: one [`kube::Client`], in process or over mutual TLS with fail-over,
-//! shared informers, a work queue, an event recorder, the runner that ties work to leadership, and long streams.
+//! How Tricorn's components reach the Kubernetes API: a [`kube::Client`] that is in-process or uses mutual TLS with failover, shared
+//! informers, a work queue, an event recorder, a leader-only runner, and helpers for upgraded connections.
 //! It must not depend on the registry, the store or the API server.
 
 mod clock;
-pub mod demands;
 mod error;
 mod events;
-mod follow;
 mod informer;
 mod informers;
 pub mod leader;
@@ -15,14 +13,17 @@ mod metrics;
 mod objects;
 mod panics;
 mod queue;
+mod reflector;
 mod remote;
+pub mod scheduling;
 pub mod streams;
 pub mod volumes;
 
 pub use clock::Clock;
-pub use error::{Context, RequestError, is_gone};
+pub use error::{Context, RequestError, is_gone, is_unavailable};
 pub use events::{EventKind, Recorder};
-pub use follow::{follow, retrying};
+pub use reflector::{reflect, retry_watch};
+// DELETE-WHEN-UNUSED
 pub use informer::{Change, Index, Informer, Key, Subscription};
 pub use informers::{Informers, MetadataInformer};
 pub use metadata::PartialObjectMetadata;
@@ -31,14 +32,15 @@ pub use objects::{Deletion, Kind, Objects};
 pub use panics::{persist, survive};
 pub use queue::{Next, Queue, exponential_backoff};
 pub use remote::{ClientIdentity, RemoteConfig, RemoteError, Servers, from_kubeconfig, remote, server_name};
+pub use scheduling as demands;
 
 use http::{Request, Response};
 use kube::client::Body;
 use tower::{BoxError, Service};
 
-/// Makes a client whose requests are handed to `service` inside this process: no socket, no TLS.
+/// Returns a client that passes its requests to `service` in this process, without a socket or TLS.
 ///
-/// The identity of the caller is whatever the service stamps on its requests.
+/// The service sets the caller's identity on each request.
 pub fn in_process<S, B>(service: S, default_namespace: &str) -> kube::Client
 where
     S: Service<Request<Body>, Response = Response<B>> + Send + 'static,

@@ -21,7 +21,7 @@ pub struct PartialObjectMetadata {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Kept {
+struct TrimmedMetadata {
     namespace: Option<String>,
     name: Option<String>,
     uid: Option<String>,
@@ -32,7 +32,8 @@ struct Kept {
 }
 
 fn trimmed<'de, D: Deserializer<'de>>(metadata: D) -> Result<ObjectMeta, D::Error> {
-    let Kept { namespace, name, uid, resource_version, deletion_timestamp, finalizers, owner_references } = Kept::deserialize(metadata)?;
+    let TrimmedMetadata { namespace, name, uid, resource_version, deletion_timestamp, finalizers, owner_references } =
+        TrimmedMetadata::deserialize(metadata)?;
     Ok(ObjectMeta { namespace, name, uid, resource_version, deletion_timestamp, finalizers, owner_references, ..ObjectMeta::default() })
 }
 

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::{Context, RequestError};
 
-/// What a built-in kind must be able to do for [`Objects`] and the shared caches.
+/// The traits that [`Objects`] and the informers require of a built-in kind.
 pub trait Kind: Resource<DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned + Send + Sync + 'static {}
 
 impl<K> Kind for K where K: Resource<DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned + Send + Sync + 'static {}
@@ -20,16 +20,16 @@ impl<K> Kind for K where K: Resource<DynamicType = ()> + Clone + Debug + Seriali
 pub struct Deletion {
     /// Delete only the object with this uid.
     pub uid: Option<String>,
-    /// Delete only this very version of the object.
+    /// Delete only this version of the object.
     pub resource_version: Option<String>,
-    /// What happens to dependents; the server's default for the kind where none.
+    /// The propagation policy. `None` means the default for the kind.
     pub propagation: Option<PropagationPolicy>,
-    /// Grace period in seconds; the object's own where none.
+    /// The grace period in seconds. `None` means the object's own.
     pub grace_seconds: Option<u32>,
 }
 
 impl Deletion {
-    /// Deletes exactly this incarnation of the object.
+    /// Deletes the object only if it has this UID.
     pub fn of_uid(uid: impl Into<String>) -> Self {
         Self { uid: Some(uid.into()), ..Self::default() }
     }
@@ -60,8 +60,8 @@ impl Deletion {
     }
 }
 
-/// Requests on typed objects of any scope: the namespace is the object's own, or an argument that is ignored for
-/// cluster-scoped kinds when it is `None` or empty.
+/// A typed client for all kinds. The namespace comes from the object or from an argument, which is `None` or empty for a cluster-scoped
+/// kind.
 #[derive(Clone)]
 pub struct Objects {
     client: kube::Client,
@@ -74,7 +74,7 @@ impl Objects {
         Self { client, manager: manager.into() }
     }
 
-    /// The client below.
+    /// The underlying client.
     pub fn client(&self) -> &kube::Client {
         &self.client
     }
@@ -83,33 +83,33 @@ impl Objects {
         PostParams { dry_run: false, field_manager: Some(self.manager.clone()) }
     }
 
-    /// Reads one object; `None` if it is not there.
+    /// Gets one object, or `None` if it does not exist.
     pub async fn get<K: Kind>(&self, namespace: Option<&str>, name: &str) -> Result<Option<K>, RequestError> {
         let request = base::<K>(namespace).get(name, &Default::default()).map_err(kube::Error::BuildRequest);
-        let answer = match request {
+        let response = match request {
             Ok(request) => self.client.request::<K>(request).await,
             Err(error) => Err(error),
         };
-        match answer.context("get", || describe::<K>(namespace, name)) {
+        match response.context("get", || describe::<K>(namespace, name)) {
             Ok(object) => Ok(Some(object)),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// Lists objects; for rare use, since steady work reads the shared caches.
+    /// Lists objects on the server. Frequent readers use an informer instead.
     pub async fn list<K: Kind>(&self, namespace: Option<&str>, params: &ListParams) -> Result<ObjectList<K>, RequestError> {
-        let answer = match base::<K>(namespace).list(params).map_err(kube::Error::BuildRequest) {
+        let response = match base::<K>(namespace).list(params).map_err(kube::Error::BuildRequest) {
             Ok(request) => self.client.request(request).await,
             Err(error) => Err(error),
         };
-        answer.context("list", || K::plural(&()).into_owned())
+        response.context("list", || K::plural(&()).into_owned())
     }
 
     /// Creates the object in its own namespace.
     pub async fn create<K: Kind>(&self, object: &K) -> Result<K, RequestError> {
-        let (namespace, name) = place(object);
-        let answer = match encode(object) {
+        let (namespace, name) = namespace_and_name(object);
+        let response = match encode(object) {
             Ok(body) => match base::<K>(namespace).create(&self.post(), body).map_err(kube::Error::BuildRequest) {
                 Ok(request) => self.client.request(request).await,
                 Err(error) => Err(error),
@@ -117,7 +117,7 @@ impl Objects {
             Err(error) => Err(error),
         };
         let name = if name.is_empty() { object.meta().generate_name.as_deref().unwrap_or("") } else { name };
-        answer.context("create", || describe::<K>(namespace, name))
+        response.context("create", || describe::<K>(namespace, name))
     }
 
     /// Replaces the object; refused with a conflict if its resourceVersion is not the current one.
@@ -136,9 +136,9 @@ impl Objects {
     }
 
     async fn replace<K: Kind>(&self, subresource: Option<&str>, operation: &'static str, object: &K) -> Result<K, RequestError> {
-        let (namespace, name) = place(object);
+        let (namespace, name) = namespace_and_name(object);
         let base = base::<K>(namespace);
-        let answer = match encode(object) {
+        let response = match encode(object) {
             Ok(body) => {
                 let request = match subresource {
                     Some(subresource) => base.replace_subresource(subresource, name, &self.post(), body),
@@ -151,7 +151,7 @@ impl Objects {
             }
             Err(error) => Err(error),
         };
-        answer.context(operation, || describe::<K>(namespace, name))
+        response.context(operation, || describe::<K>(namespace, name))
     }
 
     /// Merges `patch` into the object.
@@ -187,21 +187,21 @@ impl Objects {
             Some(subresource) => base.patch_subresource(subresource, name, &params, patch),
             None => base.patch(name, &params, patch),
         };
-        let answer = match request.map_err(kube::Error::BuildRequest) {
+        let response = match request.map_err(kube::Error::BuildRequest) {
             Ok(request) => self.client.request(request).await,
             Err(error) => Err(error),
         };
         let operation = if subresource.is_some() { "patch status of" } else { "patch" };
-        answer.context(operation, || describe::<K>(namespace, name))
+        response.context(operation, || describe::<K>(namespace, name))
     }
 
-    /// Deletes the object; one that is gone already counts as deleted.
+    /// Deletes the object. It is no error if the object does not exist.
     pub async fn delete<K: Kind>(&self, namespace: Option<&str>, name: &str, deletion: &Deletion) -> Result<(), RequestError> {
-        let answer = match base::<K>(namespace).delete(name, &deletion.params()).map_err(kube::Error::BuildRequest) {
+        let response = match base::<K>(namespace).delete(name, &deletion.params()).map_err(kube::Error::BuildRequest) {
             Ok(request) => self.client.request_status::<serde_json::Value>(request).await,
             Err(error) => Err(error),
         };
-        match answer.context("delete", || describe::<K>(namespace, name)) {
+        match response.context("delete", || describe::<K>(namespace, name)) {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
         }
@@ -216,7 +216,7 @@ fn encode<K: Kind>(object: &K) -> Result<Vec<u8>, kube::Error> {
     serde_json::to_vec(object).map_err(kube::Error::SerdeError)
 }
 
-fn place<K: Kind>(object: &K) -> (Option<&str>, &str) {
+fn namespace_and_name<K: Kind>(object: &K) -> (Option<&str>, &str) {
     let meta = object.meta();
     (meta.namespace.as_deref(), meta.name.as_deref().unwrap_or(""))
 }

@@ -1,4 +1,4 @@
-//! Work that nobody waits for must not end unnoticed: a panic is a bug, but one object's bug is no reason to leave all others alone for good.
+//! Panic recovery for background tasks. A bug that one object triggers must not silently stop the work on all others.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -6,19 +6,22 @@ use std::time::Duration;
 use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
 
-/// Before work that has panicked begins again: it may well do so again.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Keeps a task that panics repeatedly from spinning.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-/// What `work` comes to; none if it panics, which is logged as an error of `what`.
-pub async fn survive<T>(what: &str, work: impl Future<Output = T>) -> Option<T> {
-    let ended = AssertUnwindSafe(work).catch_unwind().await;
-    ended.inspect_err(|_| tracing::error!(what, "a task has panicked: this is a bug in Tricorn, please report it")).ok()
+/// Returns the output of `work`. If it panics, logs an error that names `task` and returns `None`.
+// RENAME: catch_panic
+pub async fn survive<T>(task: &str, work: impl Future<Output = T>) -> Option<T> {
+    let result = AssertUnwindSafe(work).catch_unwind().await;
+    result.inspect_err(|_| tracing::error!(task, "a task has panicked: this is a bug in Tricorn, please report it")).ok()
 }
 
-/// Runs what `begin` makes until it ends without a panic, or with one after `stop`. What the tries share must be good whenever one of them breaks off.
-pub async fn persist<F: Future<Output = ()>>(what: impl AsRef<str>, stop: CancellationToken, mut begin: impl FnMut() -> F) {
-    while survive(what.as_ref(), async { begin().await }).await.is_none() {
-        if stop.run_until_cancelled(tokio::time::sleep(PAUSE)).await.is_none() {
+/// Runs the future from `start`, and a new one after each panic unless `stop` is cancelled. State that the attempts share must stay
+/// consistent when one of them panics.
+// RENAME: restart_on_panic
+pub async fn persist<F: Future<Output = ()>>(task: impl AsRef<str>, stop: CancellationToken, mut start: impl FnMut() -> F) {
+    while survive(task.as_ref(), async { start().await }).await.is_none() {
+        if stop.run_until_cancelled(tokio::time::sleep(RESTART_DELAY)).await.is_none() {
             return;
         }
     }
@@ -30,7 +33,7 @@ mod tests {
     use std::cell::Cell;
 
     #[tokio::test(start_paused = true)]
-    async fn work_begins_again_until_it_ends_well_or_is_to_stop() {
+    async fn work_restarts_until_it_succeeds_or_is_stopped() {
         let tries = async |failing: u32, stopping: u32| {
             let (stop, tries) = (CancellationToken::new(), Cell::new(0));
             let work = || async {

@@ -12,6 +12,7 @@ use tokio::task::{Id, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
+use tricorn_net::Backoff;
 
 use crate::metrics::QueueMetrics;
 use crate::{Clock, RequestError};
@@ -20,6 +21,10 @@ use crate::{Clock, RequestError};
 const BACKOFF_FIRST: Duration = Duration::from_millis(10);
 /// Longest delay between two tries of the same key.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// Consecutive failures after which a key is reported as stuck: about a second of retries.
+const FAILURES_BEFORE_REMINDER: u32 = 8;
+/// The same for errors that a stale cache causes: about two minutes of retries.
+const STALE_FAILURES_BEFORE_WARNING: u32 = 15;
 /// Once the burst is used up, a queue retries one key per interval, however many keys are failing.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Retries that a queue makes before its rate limit applies.
@@ -198,14 +203,26 @@ impl<K: Clone + Eq + Hash + Debug> Queue<K> {
             *count = count.saturating_add(1);
             *count
         };
-        self.add_after(key, exponential_backoff(BACKOFF_FIRST, BACKOFF_MAX, failures - 1).max(least));
+        self.add_after(key, Backoff::new(BACKOFF_FIRST, BACKOFF_MAX).delay(failures - 1).max(least));
         failures
     }
 }
 
 /// `first` doubled `doublings` times, up to `max`.
+// DELETE-WHEN-UNUSED
 pub fn exponential_backoff(first: Duration, max: Duration, doublings: u32) -> Duration {
-    first.saturating_mul(2_u32.saturating_pow(doublings)).min(max)
+    Backoff::new(first, max).delay(doublings)
+}
+
+/// Whether a key's failure number `failures` deserves a warning.
+fn should_warn(error: &RequestError, failures: u32) -> bool {
+    if error.is_namespace_terminating() {
+        false
+    } else if error.is_conflict() || error.is_gone() || error.is_already_exists() {
+        failures == STALE_FAILURES_BEFORE_WARNING
+    } else {
+        failures == 1 || failures == FAILURES_BEFORE_REMINDER
+    }
 }
 
 impl<K: Clone + Eq + Hash> State<K> {
@@ -319,11 +336,11 @@ impl<K: Clone + Eq + Hash + Debug + Display + Send + Sync + 'static> Queue<K> {
                 }
             }
             Err(error) => {
-                // A conflict only means that the cache was behind: it is neither rate-limited nor worth a warning at first.
+                // A conflict only means that the cache was stale, so its retry is not rate-limited.
                 let failures =
                     if error.is_conflict() { self.retry_no_sooner(key.clone(), Duration::ZERO) } else { self.retry(key.clone()) };
-                if failures == 1 && !error.is_conflict() || failures == 8 {
-                    warn!(queue = self.inner.name, %key, %error, "reconcile failed; retrying");
+                if should_warn(&error, failures) {
+                    warn!(queue = self.inner.name, %key, %error, failures, "reconcile failed; retrying");
                 } else {
                     debug!(queue = self.inner.name, %key, %error, failures, "reconcile failed; retrying");
                 }
@@ -338,6 +355,20 @@ mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
     use std::sync::atomic::{AtomicUsize, Ordering};
+
+    #[test]
+    fn expected_errors_are_no_warnings_unless_they_last() {
+        let warnings = |status: serde_json::Value| {
+            let source = kube::Error::Api(serde_json::from_value(status).unwrap());
+            let error = RequestError { operation: "create", object: "x".into(), source };
+            (1..100).filter(|failures| should_warn(&error, *failures)).collect::<Vec<_>>()
+        };
+        let terminating = serde_json::json!({"causes": [{"reason": "NamespaceTerminating"}]});
+        assert_eq!(warnings(serde_json::json!({"code": 403, "reason": "Forbidden", "details": terminating})), [0; 0]);
+        assert_eq!(warnings(serde_json::json!({"code": 409, "reason": "Conflict"})), [STALE_FAILURES_BEFORE_WARNING]);
+        assert_eq!(warnings(serde_json::json!({"code": 404, "reason": "NotFound"})), [STALE_FAILURES_BEFORE_WARNING]);
+        assert_eq!(warnings(serde_json::json!({"code": 403, "reason": "Forbidden"})), [1, FAILURES_BEFORE_REMINDER]);
+    }
 
     #[tokio::test]
     async fn a_key_is_queued_once_and_worked_by_one() {

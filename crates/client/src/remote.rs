@@ -1,13 +1,15 @@
-//! A client over mutual TLS that knows every server and moves to the next one when one does not answer.
+//! An API client over mutual TLS that fails over to the next server when one does not respond.
+
+mod availability;
+mod servers;
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use arc_swap::{ArcSwap, ArcSwapOption};
-use http::uri::{Authority, PathAndQuery, Scheme};
+use arc_swap::ArcSwapOption;
+use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::BodyExt;
 use http_body_util::combinators::MapErr;
@@ -23,16 +25,18 @@ use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName};
 use rustls::sign::CertifiedKey;
 use tower::{BoxError, Service};
-use tracing::{debug, info};
+use tracing::debug;
 
-/// How long one server may take to accept a connection and finish the handshake, in milliseconds.
-const CONNECT_TIMEOUT_MS: u64 = 3_000;
-/// How often a silent HTTP/2 connection is asked whether it lives, in milliseconds. Until a dead one is found, a worker hears of no new pods.
-const PING_INTERVAL_MS: u64 = 1_000;
-/// How long the answer to that may take before the connection counts as dead, in milliseconds.
-const PING_TIMEOUT_MS: u64 = 2_000;
+pub use servers::Servers;
 
-/// What can be wrong with the parts that a remote client is made from.
+/// How long one server may take to accept a connection and finish the TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often an idle HTTP/2 connection is pinged. A worker sees no new pods until it has detected a dead connection.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// A connection whose ping is not acknowledged within this time is closed.
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why a remote client could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum RemoteError {
     /// There is no server in the list.
@@ -50,13 +54,13 @@ pub enum RemoteError {
         reason: String,
     },
     /// The kubeconfig could not be used.
-    #[error("use the kubeconfig: {0}")]
+    #[error("invalid kubeconfig: {0}")]
     Kubeconfig(#[from] kube::config::KubeconfigError),
-    /// The client could not be made from the kubeconfig.
-    #[error("make a client from the kubeconfig: {0}")]
+    /// The client could not be created from the kubeconfig.
+    #[error("create a client from the kubeconfig: {0}")]
     Client(#[from] kube::Error),
     /// The bearer token cannot be put in a header.
-    #[error("the bearer token contains characters that no header may have")]
+    #[error("the bearer token contains characters that are invalid in an HTTP header")]
     BadToken,
 }
 
@@ -64,7 +68,7 @@ fn bad_pem(what: &'static str, reason: impl std::fmt::Display) -> RemoteError {
     RemoteError::BadPem { what, reason: reason.to_string() }
 }
 
-/// The certificate that the client shows. It can be replaced while connections are open; new ones show the new one.
+/// The client certificate. It can be replaced at any time, and new connections then present the new one.
 #[derive(Debug, Default)]
 pub struct ClientIdentity {
     current: ArcSwapOption<CertifiedKey>,
@@ -78,7 +82,7 @@ impl ClientIdentity {
         Ok(identity)
     }
 
-    /// Shows another certificate from now on.
+    /// Replaces the certificate and its key.
     pub fn replace(&self, certificate_pem: &str, key_pem: &str) -> Result<(), RemoteError> {
         let chain = CertificateDer::pem_slice_iter(certificate_pem.as_bytes())
             .collect::<Result<Vec<_>, _>>()
@@ -106,14 +110,14 @@ impl ResolvesClientCert for ClientIdentity {
     }
 }
 
-/// What a remote client is made from.
+/// The settings of a remote client.
 #[derive(Clone, Debug)]
 pub struct RemoteConfig {
-    /// Whom it talks to. Keep a clone of the `Arc` to tell it of others later.
+    /// The API servers. Keep a clone of the `Arc` to update the list later.
     pub servers: Arc<Servers>,
     /// The CA that signed the servers' certificates, PEM.
     pub ca_pem: String,
-    /// The certificate to show, if any. Keep a clone of the `Arc` to replace it later.
+    /// The client certificate, if any. Keep a clone of the `Arc` to replace it later.
     pub identity: Option<Arc<ClientIdentity>>,
     /// A bearer token to send, if any.
     pub bearer_token: Option<String>,
@@ -121,54 +125,8 @@ pub struct RemoteConfig {
     pub default_namespace: String,
 }
 
-/// The servers, and which of them is in use.
-#[derive(Debug, Default)]
-pub struct Servers {
-    list: ArcSwap<Vec<(Scheme, Authority)>>,
-    current: AtomicUsize,
-}
-
-impl Servers {
-    /// The servers at these URLs, such as `https://172.30.0.11:6443`; the first is tried first.
-    pub fn new(uris: &[Uri]) -> Result<Arc<Self>, RemoteError> {
-        let servers = Self::default();
-        servers.replace(uris)?;
-        Ok(Arc::new(servers))
-    }
-
-    /// These from now on. The one in use stays so, if it is among them.
-    pub fn replace(&self, uris: &[Uri]) -> Result<(), RemoteError> {
-        let list = uris
-            .iter()
-            .map(|uri| match (uri.scheme(), uri.authority()) {
-                (Some(scheme), Some(authority)) => Ok((scheme.clone(), authority.clone())),
-                _ => Err(RemoteError::BadServer(uri.clone())),
-            })
-            .collect::<Result<Vec<_>, _>>()?;
-        if list.is_empty() {
-            return Err(RemoteError::NoServers);
-        }
-        let used = self.list.load().get(self.current.load(Ordering::Acquire)).and_then(|used| list.iter().position(|one| one == used));
-        self.list.store(Arc::new(list));
-        self.current.store(used.unwrap_or(0), Ordering::Release);
-        Ok(())
-    }
-
-    /// Moves on from `failed`, unless somebody has already.
-    fn advance(&self, failed: usize) {
-        let next = (failed + 1) % self.list.load().len().max(1);
-        let moved = self.current.compare_exchange(failed, next, Ordering::AcqRel, Ordering::Acquire).is_ok();
-        if moved
-            && next != failed
-            && let Some((_, authority)) = self.list.load().get(next)
-        {
-            info!(server = %authority, "talking to the next API server");
-        }
-    }
-}
-
-/// What the certificate of the server at `url` must name. Workers have theirs from the same authority, for whatever address they say; so an address
-/// proves nothing, and a name that only servers are given stands in for it.
+/// The name that the certificate of the server at `url` must have. The same CA signs workers' certificates for any IP address that they
+/// claim, so an address proves nothing. It is replaced by `kubernetes`, a name that only servers get.
 pub fn server_name(url: &Uri) -> Result<ServerName<'static>, InvalidDnsNameError> {
     match ServerName::try_from(url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned())? {
         ServerName::IpAddress(_) => "kubernetes".try_into(),
@@ -176,14 +134,14 @@ pub fn server_name(url: &Uri) -> Result<ServerName<'static>, InvalidDnsNameError
     }
 }
 
-/// Makes a client from explicit parts: several servers with fail-over, mutual TLS, HTTP/2.
+/// Creates a client with failover, mutual TLS and HTTP/2.
 pub fn remote(config: &RemoteConfig) -> Result<kube::Client, RemoteError> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(config.ca_pem.as_bytes()) {
         let certificate = certificate.map_err(|error| bad_pem("CA certificate", error))?;
         roots.add(certificate).map_err(|error| bad_pem("CA certificate", error))?;
     }
-    #[expect(deprecated, reason = "it has no post-quantum key exchange: decision 50")]
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange, but it is the one TLS provider that Tricorn links")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let tls = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -196,23 +154,23 @@ pub fn remote(config: &RemoteConfig) -> Result<kube::Client, RemoteError> {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
-    tcp.set_connect_timeout(Some(Duration::from_millis(CONNECT_TIMEOUT_MS)));
+    tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
     let https = HttpsConnectorBuilder::new()
         .with_tls_config(tls)
         .https_or_http()
         .with_server_name_resolver(server_name)
         .enable_all_versions()
         .wrap_connector(tcp);
-    let connector = WithDeadline { inner: https, deadline: Duration::from_millis(CONNECT_TIMEOUT_MS) };
+    let connector = TimeoutConnector { inner: https, timeout: CONNECT_TIMEOUT };
     let http = HttpClient::builder(TokioExecutor::new())
         .timer(TokioTimer::new())
         .pool_timer(TokioTimer::new())
-        .http2_keep_alive_interval(Duration::from_millis(PING_INTERVAL_MS))
-        .http2_keep_alive_timeout(Duration::from_millis(PING_TIMEOUT_MS))
-        // hyper also takes a connection for idle that carries one watch and is in no pool, as when two were made at the same time.
+        .http2_keep_alive_interval(PING_INTERVAL)
+        .http2_keep_alive_timeout(PING_TIMEOUT)
+        // hyper also considers a connection idle if it carries one watch and is not pooled, which happens when two are opened at once.
         .http2_keep_alive_while_idle(true)
         .http2_adaptive_window(true)
-        // What still comes for a request that was given up counts as an error, for as long as the connection lasts.
+        // Late frames for a cancelled request count as errors for the life of the connection, and would eventually close it.
         .http2_max_local_error_reset_streams(None)
         .build(connector);
     let bearer = match &config.bearer_token {
@@ -227,7 +185,7 @@ pub fn remote(config: &RemoteConfig) -> Result<kube::Client, RemoteError> {
     Ok(kube::Client::new(failover, config.default_namespace.as_str()))
 }
 
-/// Makes a client from the text of a kubeconfig, its current context. It repeats nothing: a write that was answered with 503 may have happened.
+/// Creates a client from the current context of a kubeconfig. It never retries: a write that got a 503 may have been applied.
 pub async fn from_kubeconfig(yaml: &str) -> Result<kube::Client, RemoteError> {
     let kubeconfig = kube::config::Kubeconfig::from_yaml(yaml)?;
     let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &kube::config::KubeConfigOptions::default()).await?;
@@ -235,16 +193,16 @@ pub async fn from_kubeconfig(yaml: &str) -> Result<kube::Client, RemoteError> {
     Ok(kube::Client::try_from(config)?)
 }
 
-type Http = HttpClient<WithDeadline<HttpsConnector<HttpConnector>>, Body>;
+type Http = HttpClient<TimeoutConnector<HttpsConnector<HttpConnector>>, Body>;
 
-/// A connector that gives up after a while: a paused host still accepts TCP, but never finishes a handshake.
+/// A connector with a timeout that covers the TLS handshake: a paused host still accepts TCP connections, but never completes a handshake.
 #[derive(Clone)]
-struct WithDeadline<S> {
+struct TimeoutConnector<S> {
     inner: S,
-    deadline: Duration,
+    timeout: Duration,
 }
 
-impl<S> Service<Uri> for WithDeadline<S>
+impl<S> Service<Uri> for TimeoutConnector<S>
 where
     S: Service<Uri, Error = BoxError>,
     S::Future: Send + 'static,
@@ -259,12 +217,12 @@ where
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let connecting = tokio::time::timeout(self.deadline, self.inner.call(uri));
-        Box::pin(async move { connecting.await.unwrap_or_else(|_| Err("connecting took too long".into())) })
+        let connecting = tokio::time::timeout(self.timeout, self.inner.call(uri));
+        Box::pin(async move { connecting.await.unwrap_or_else(|_| Err("connection timed out".into())) })
     }
 }
 
-/// Sends each request to the server in use, and to the next ones when that cannot be reached.
+/// Sends each request to the current server, and to the next ones if that cannot be reached.
 #[derive(Clone)]
 struct Failover {
     http: Http,
@@ -272,11 +230,11 @@ struct Failover {
     bearer: Option<HeaderValue>,
 }
 
-/// An answer's body that tells when its connection breaks: what is asked next goes to the next server, and does not wait for this one.
-type Answer = MapErr<Incoming, Box<dyn FnMut(hyper::Error) -> hyper::Error + Send>>;
+/// A response body that fails over when its connection breaks, so that the next request does not wait for the same server.
+type ResponseBody = MapErr<Incoming, Box<dyn FnMut(hyper::Error) -> hyper::Error + Send>>;
 
 impl Service<Request<Body>> for Failover {
-    type Response = Response<Answer>;
+    type Response = Response<ResponseBody>;
     type Error = BoxError;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
@@ -291,21 +249,16 @@ impl Service<Request<Body>> for Failover {
 }
 
 impl Failover {
-    async fn send(self, request: Request<Body>) -> Result<Response<Answer>, BoxError> {
+    async fn send(self, request: Request<Body>) -> Result<Response<ResponseBody>, BoxError> {
         let (mut head, mut body) = request.into_parts();
         if let Some(bearer) = &self.bearer {
             head.headers.insert(header::AUTHORIZATION, bearer.clone());
         }
         let path = head.uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
-        let tries = self.servers.list.load().len();
         let mut last: Option<BoxError> = None;
-        for _ in 0..tries {
-            let index = self.servers.current.load(Ordering::Acquire);
-            let Some((scheme, authority)) = self.servers.list.load().get(index).cloned() else {
-                self.servers.current.store(0, Ordering::Release);
-                continue;
-            };
-            let spare = body.try_clone();
+        for _ in 0..self.servers.count() {
+            let Some((index, scheme, authority)) = self.servers.current() else { continue };
+            let retry_body = body.try_clone();
             let uri = Uri::builder().scheme(scheme).authority(authority.clone()).path_and_query(path.clone()).build()?;
             let mut attempt = Request::new(body);
             *attempt.method_mut() = head.method.clone();
@@ -314,9 +267,11 @@ impl Failover {
             *attempt.extensions_mut() = head.extensions.clone();
             let error = match self.http.request(attempt).await {
                 Ok(response) => {
-                    // One that is cut off from the others is still reached, and says this for as long as it is asked.
+                    // A server that is partitioned from the others is still reachable, and keeps responding with these codes.
                     if matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT) {
-                        self.servers.advance(index);
+                        self.servers.record_failure(index, &authority, &response.status().to_string());
+                    } else {
+                        self.servers.record_success(&authority);
                     }
                     let servers = self.servers.clone();
                     let broken = move |error| {
@@ -327,20 +282,21 @@ impl Failover {
                 }
                 Err(error) => error,
             };
-            // A write that may have arrived is the caller's to repeat; a read, or a request that never left, is not.
-            let harmless = error.is_connect() || head.method == Method::GET;
-            debug!(server = %authority, %error, harmless, "request failed");
-            self.servers.advance(index);
-            // Its own text says neither where nor why, and callers log no more than that.
+            // A read, or a request that was never sent, is safe to retry. A write that may have arrived is left to the caller.
+            let retryable = error.is_connect() || head.method == Method::GET;
+            // hyper's message names neither the server nor the cause, and callers log only the top-level message.
             let causes = std::iter::successors(std::error::Error::source(&error), |cause| cause.source());
-            let error = causes.fold(format!("{authority}: {error}"), |text, cause| format!("{text}: {cause}"));
-            match spare {
-                Some(spare) if harmless => body = spare,
+            let cause = causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"));
+            debug!(server = %authority, error = cause, retryable, "API request failed");
+            self.servers.record_failure(index, &authority, &cause);
+            let error = format!("{authority}: {cause}");
+            match retry_body {
+                Some(retry_body) if retryable => body = retry_body,
                 _ => return Err(error.into()),
             }
             last = Some(error.into());
         }
-        Err(last.unwrap_or_else(|| "no API server to talk to".into()))
+        Err(last.unwrap_or_else(|| "no API server is configured".into()))
     }
 }
 
@@ -356,7 +312,7 @@ mod tests {
     use tricorn_pki::{ClientAuth, Profile, RotatingIdentity, server_config};
 
     /// A server that answers every connection's first request with an empty list of groups.
-    async fn answering(listener: TcpListener, code: u16) {
+    async fn respond_with(listener: TcpListener, code: u16) {
         let body = r#"{"kind":"APIGroupList","apiVersion":"v1","groups":[]}"#;
         loop {
             let (mut socket, _) = listener.accept().await.unwrap();
@@ -385,11 +341,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_cannot_serve_is_left_and_one_that_refuses_is_not() {
+    async fn only_503_and_504_cause_a_failover() {
         for (code, is_left) in [(503, true), (504, true), (500, false), (429, false)] {
             let (first, next) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
             let client = client_of([&first, &next].map(|listener| listener.local_addr().unwrap()));
-            let _servers: tokio::task::JoinSet<()> = [answering(first, code), answering(next, 200)].into_iter().collect();
+            let _servers: tokio::task::JoinSet<()> = [respond_with(first, code), respond_with(next, 200)].into_iter().collect();
             let ask = async || tokio::time::timeout(Duration::from_secs(10), client.list_api_groups()).await.unwrap().is_ok();
             assert_eq!((ask().await, ask().await), (false, is_left), "{code}");
         }
@@ -397,13 +353,13 @@ mod tests {
 
     #[tokio::test]
     async fn the_next_server_is_asked_when_the_first_refuses() {
-        // Bound, so that it does not become anybody else's, and not listened on.
+        // Bound so that no other test gets the port, but not listening.
         let dead = tokio::net::TcpSocket::new_v4().unwrap();
         dead.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let dead_address = dead.local_addr().unwrap();
         let live = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let live_address = live.local_addr().unwrap();
-        let server = tokio::spawn(answering(live, 200));
+        let server = tokio::spawn(respond_with(live, 200));
         let client = client_of([dead_address, live_address]);
         let groups = tokio::time::timeout(Duration::from_secs(10), client.list_api_groups()).await.unwrap().unwrap();
         assert!(groups.groups.is_empty());
@@ -411,21 +367,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_is_told_of_later_is_used_once_the_one_in_use_fails() {
+    async fn a_server_added_later_is_used_once_the_current_one_fails() {
         let (old, new) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let all = urls(&[&new, &old].map(|listener| listener.local_addr().unwrap()));
         let servers = Servers::new(&all[1..]).unwrap();
         let client = client(servers.clone(), "");
-        let _servers: tokio::task::JoinSet<()> = [answering(old, 503), answering(new, 200)].into_iter().collect();
+        let _servers: tokio::task::JoinSet<()> = [respond_with(old, 503), respond_with(new, 200)].into_iter().collect();
         let ask = async || tokio::time::timeout(Duration::from_secs(10), client.list_api_groups()).await.unwrap().is_ok();
         assert!(!ask().await);
         servers.replace(&all).unwrap();
         assert_eq!((ask().await, ask().await), (false, true));
     }
 
-    /// Where two connections to a server are made at once, the pool keeps one and the other carries a single request. To let go of the pool comes to the same.
+    /// When two connections to a server are opened at once, the pool keeps one and the other carries a single request. Dropping the pool
+    /// has the same effect.
     #[tokio::test]
-    async fn a_watch_alone_on_a_connection_that_is_in_no_pool_notices_a_silent_server() {
+    async fn a_watch_on_an_unpooled_connection_detects_a_dead_server() {
         let (now, hour) = (std::time::SystemTime::now(), Duration::from_hours(1));
         let authority = tricorn_pki::Authority::create("ca", now, hour).unwrap();
         let identity = authority.issue(&Profile::server("s1", vec!["kubernetes".into()], hour), now).unwrap();
@@ -444,10 +401,10 @@ mod tests {
             ended = &mut serving => panic!("{ended:?}"),
         };
         drop(client);
-        // Nobody runs the server any more, and its socket stays open.
+        // The server is no longer polled, and its socket stays open.
         tokio::time::pause();
-        let heard = tokio::time::timeout(Duration::from_millis(2 * (PING_INTERVAL_MS + PING_TIMEOUT_MS)), watch.frame()).await;
-        assert!(matches!(heard, Ok(Some(Err(_)))), "{heard:?}");
+        let frame = tokio::time::timeout(2 * (PING_INTERVAL + PING_TIMEOUT), watch.frame()).await;
+        assert!(matches!(frame, Ok(Some(Err(_)))), "{frame:?}");
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Connections that stay open for as long as somebody works on them: commands in containers, forwarded ports, proxied pages. API server and
-//! kubelet stand between the two ends, and pass on what either says in the same way. What is said is none of their business.
+//! Long-lived upgraded connections: exec, attach, port-forward and proxy. The API server and the kubelet both relay their bytes
+//! without interpreting them.
 
 use std::io;
 use std::time::Duration;
@@ -8,57 +8,60 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// A peer that lost its power never says that it has gone, and a stream may have nothing to send it for hours.
+/// A peer that loses power sends no FIN, and a stream may be idle for hours.
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(30)).with_interval(Duration::from_secs(10)).with_retries(3);
-/// A client closes its side within this time.
+/// How long a client has to close its side of a finished stream.
+// RENAME: CLOSE_TIMEOUT
 pub const CLOSE_DEADLINE: Duration = Duration::from_secs(5);
-/// How much of either direction is held at a time.
-const PIECE_BYTES: usize = 32 << 10;
+/// The size of each direction's buffer.
+const BUFFER_BYTES: usize = 32 << 10;
 
-/// Has the connection break when its peer has gone without a word.
+/// Enables TCP keepalive, so that the connection fails when its peer disappears.
 pub fn keep_alive(stream: &TcpStream) {
     let _ = SockRef::from(stream).set_tcp_keepalive(&KEEPALIVE);
 }
 
-/// Sends all of it, and now: TLS keeps for the next time what its socket does not take at once, and there may be none.
+/// Writes and flushes `bytes`. Without the flush, TLS buffers what the socket does not accept until the next write, which may never come.
+// RENAME: write_and_flush
 pub async fn say(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
     to.write_all(bytes).await?;
     to.flush().await
 }
 
-/// Copies both ways until the other side has said everything, or the client has gone.
-pub async fn carry(client: impl AsyncRead + AsyncWrite, other: impl AsyncRead + AsyncWrite) -> io::Result<()> {
+/// Copies in both directions until `backend` reaches EOF or the client's connection fails.
+// RENAME: relay
+pub async fn carry(client: impl AsyncRead + AsyncWrite, backend: impl AsyncRead + AsyncWrite) -> io::Result<()> {
     let (mut from_client, mut to_client) = tokio::io::split(client);
-    let (mut from, mut to) = tokio::io::split(other);
-    let inward = async {
-        let (mut piece, mut taken) = (vec![0; PIECE_BYTES], true);
+    let (mut from, mut to) = tokio::io::split(backend);
+    let input = async {
+        let (mut buffer, mut is_writable) = (vec![0; BUFFER_BYTES], true);
         loop {
-            let length = from_client.read(&mut piece).await?;
+            let length = from_client.read(&mut buffer).await?;
             if length == 0 {
                 break;
             }
-            // Who takes no more may still have something to say, which the other direction hears.
-            taken = taken && say(&mut to, &piece[..length]).await.is_ok();
+            // A backend that no longer reads may still have output, so a failed write does not end the relay.
+            is_writable = is_writable && say(&mut to, &buffer[..length]).await.is_ok();
         }
         let _ = to.shutdown().await;
         io::Result::Ok(())
     };
-    let outward = async {
-        let mut piece = vec![0; PIECE_BYTES];
-        // A connection that is closed with something unread in it ends in an error, behind its last words.
-        while let Ok(length @ 1..) = from.read(&mut piece).await {
-            say(&mut to_client, &piece[..length]).await?;
+    let output = async {
+        let mut buffer = vec![0; BUFFER_BYTES];
+        // A peer that closes with unread input causes a reset after its last output. That counts as EOF.
+        while let Ok(length @ 1..) = from.read(&mut buffer).await {
+            say(&mut to_client, &buffer[..length]).await?;
         }
         to_client.shutdown().await
     };
-    let ended = tokio::select! {
-        ended = outward => ended,
-        Err(error) = inward => return Err(error),
+    let result = tokio::select! {
+        result = output => result,
+        Err(error) = input => return Err(error),
     };
-    // To drop a connection on which something still comes in would take back what was sent last.
+    // Closing a socket with unread input sends a reset, which would discard the output that was just sent.
     let _ = tokio::time::timeout(CLOSE_DEADLINE, tokio::io::copy(&mut from_client, &mut tokio::io::sink())).await;
-    ended
+    result
 }
 
 #[cfg(test)]
@@ -66,36 +69,36 @@ mod tests {
     use super::*;
     use tokio::io::{BufWriter, duplex};
 
-    /// Waits, but not for ever.
-    async fn within<T>(what: impl Future<Output = T>) -> T {
-        tokio::time::timeout(Duration::from_secs(10), what).await.unwrap()
+    /// Awaits `future` with a timeout.
+    async fn within<T>(future: impl Future<Output = T>) -> T {
+        tokio::time::timeout(Duration::from_secs(10), future).await.unwrap()
     }
 
-    /// The end of a long input once stayed here, and its command waited for it for good.
+    /// If the end of a long input stayed in a buffer, the command would wait for it forever.
     #[tokio::test]
-    async fn nothing_that_is_said_is_kept_back() {
+    async fn written_bytes_are_flushed() {
         let (ours, mut theirs) = duplex(64);
         let mut ours = BufWriter::new(ours);
         say(&mut ours, b"word").await.unwrap();
-        let mut heard = [0; 4];
-        within(theirs.read_exact(&mut heard)).await.unwrap();
-        assert_eq!(&heard, b"word");
+        let mut received = [0; 4];
+        within(theirs.read_exact(&mut received)).await.unwrap();
+        assert_eq!(&received, b"word");
     }
 
-    /// `yes | kubectl exec -i p -- head -1` once lost what the command had said, and how it had ended.
+    /// `yes | kubectl exec -i p -- head -1` must deliver the command's output and exit status.
     #[tokio::test]
-    async fn who_takes_no_more_is_heard_to_the_end() {
+    async fn output_is_relayed_after_the_backend_stops_reading() {
         let ((ours, mut client), (theirs, mut command)) = (duplex(64), duplex(64));
         client.write_all(b"y\ny\n").await.unwrap();
         command.write_all(b"y\n").await.unwrap();
         drop(command);
         let listen = async move {
-            let mut heard = String::new();
-            client.read_to_string(&mut heard).await.unwrap();
-            heard
+            let mut received = String::new();
+            client.read_to_string(&mut received).await.unwrap();
+            received
         };
-        let (heard, ended) = within(async { tokio::join!(listen, carry(ours, theirs)) }).await;
-        ended.unwrap();
-        assert_eq!(heard, "y\n");
+        let (received, result) = within(async { tokio::join!(listen, carry(ours, theirs)) }).await;
+        result.unwrap();
+        assert_eq!(received, "y\n");
     }
 }

@@ -23,7 +23,7 @@ pub(crate) struct Resolver {
     pub forwarder: Arc<Forwarder>,
 }
 
-/// What can be said about a query without waiting.
+/// The result of a lookup that does not wait for an upstream server.
 pub(crate) enum Resolution {
     Done(Reply),
     Forward(Pending),

@@ -32,7 +32,7 @@ const TCP_PIPELINE_QUERIES: usize = 16;
 const TCP_BACKLOG: i32 = 1024;
 /// Buffer space for a burst of queries. The kernel lowers it to `net.core.rmem_max`.
 const UDP_RECEIVE_BUFFER_BYTES: usize = 1 << 20;
-/// The pause after a socket error, such as too many open files, which would otherwise repeat at once.
+/// The pause after a UDP socket error, which would otherwise repeat at once.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 
 /// A bound UDP socket and TCP listener.
@@ -118,7 +118,7 @@ impl Server {
             let (length, client) = match socket.recv_from(&mut packet).await {
                 Ok(received) => received,
                 Err(error) => {
-                    self.pause_after("receive a DNS query", &error).await;
+                    self.pause_after_receive_error(&error).await;
                     continue;
                 }
             };
@@ -144,13 +144,8 @@ impl Server {
     async fn serve_tcp(self: Arc<Self>, listener: TcpListener) {
         let mut connections = JoinSet::new();
         loop {
-            let (stream, client) = match listener.accept().await {
-                Ok((stream, client)) => (stream, client.ip()),
-                Err(error) => {
-                    self.pause_after("accept a DNS connection", &error).await;
-                    continue;
-                }
-            };
+            let (stream, client) = tricorn_net::accept(&listener).await;
+            let client = client.ip();
             while connections.try_join_next().is_some() {}
             if self.allows(client)
                 && let Some(permit) = self.acquire(&self.connections, client, "TCP connections")
@@ -240,7 +235,7 @@ impl Server {
         if permit.is_none()
             && let Some(suppressed) = self.overload_log.admit(Instant::now())
         {
-            tracing::warn!(%client, suppressed, "refused a DNS client: too many {what}");
+            tracing::warn!(%client, limit = what, suppressed, "refused a DNS client: a limit was reached");
         }
         permit
     }
@@ -251,9 +246,9 @@ impl Server {
         }
     }
 
-    async fn pause_after(&self, operation: &str, error: &io::Error) {
+    async fn pause_after_receive_error(&self, error: &io::Error) {
         if let Some(suppressed) = self.error_log.admit(Instant::now()) {
-            tracing::warn!(%error, suppressed, "failed to {operation}");
+            tracing::warn!(%error, suppressed, "failed to receive a DNS query");
         }
         tokio::time::sleep(ERROR_PAUSE).await;
     }

@@ -1,21 +1,21 @@
-//! Bringing rules into the kernel with iptables-restore: the difference only, and again in full when somebody else
-//! took some away.
+//! Applies rules with `iptables-restore`: normally only the changed chains, and all of them after another program has removed rules.
 
 use std::collections::BTreeMap;
 
-use crate::error::{Result, run};
+use crate::command::run;
+use crate::error::Result;
 use crate::jumps;
 use crate::ruleset::{Ruleset, Table};
 
-/// Keeps the kernel's rules at what it was last told.
+/// Keeps the kernel's rules equal to the last ruleset that was applied.
 #[derive(Debug, Default)]
 pub struct Applier {
-    /// What the kernel has, as far as is known.
+    /// The rules in the kernel. `None` if they are unknown.
     applied: Option<Ruleset>,
 }
 
 impl Applier {
-    /// Makes the kernel's rules `wanted`; whether anything had to be changed. After a failure the next call starts over.
+    /// Applies `wanted`, and returns whether anything was written. After a failure the next call does a full sync.
     pub async fn apply(&mut self, wanted: &Ruleset) -> Result<bool> {
         let Some(applied) = self.applied.take() else {
             self.apply_all(wanted).await?;
@@ -30,48 +30,48 @@ impl Applier {
         Ok(!text.is_empty())
     }
 
-    /// Looks whether the kernel still has chains, jumps and as many rules; if not, it says so, and the next [`Applier::apply`] writes everything.
+    /// Returns whether the kernel still has all chains, jumps and as many rules. If not, the next [`Applier::apply`] does a full sync.
     pub async fn verify(&mut self) -> Result<bool> {
         let Some(applied) = &self.applied else { return Ok(true) };
         let mut intact = true;
         for (name, table) in [("nat", &applied.nat), ("filter", &applied.filter)] {
             let saved = save(name).await?;
-            let mut there: BTreeMap<&str, usize> = chains(&saved).into_iter().map(|chain| (chain, 0)).collect();
+            let mut rule_counts: BTreeMap<&str, usize> = chains(&saved).into_iter().map(|chain| (chain, 0)).collect();
             for chain in saved.lines().filter_map(|line| line.strip_prefix("-A ")?.split(' ').next()) {
-                *there.entry(chain).or_default() += 1;
+                *rule_counts.entry(chain).or_default() += 1;
             }
-            intact &= table.names().all(|chain| there.get(chain).copied() >= table.get(chain).map(Vec::len))
+            intact &= table.names().all(|chain| rule_counts.get(chain).copied() >= table.get(chain).map(Vec::len))
                 && jumps::missing(name, &saved).is_empty();
         }
         if !intact {
-            tracing::warn!("rules of the proxy were taken away: they are written again");
+            tracing::warn!("iptables rules were removed by another program; restoring them");
             self.applied = None;
         }
         Ok(intact)
     }
 
-    /// Everything anew: chains of an earlier run that are no longer wanted go.
+    /// Writes all chains, and deletes those that an earlier run left and that are no longer wanted.
     async fn apply_all(&self, wanted: &Ruleset) -> Result<()> {
         let mut old = Ruleset::default();
         let mut jumps = String::new();
         for (name, table) in [("filter", &mut old.filter), ("nat", &mut old.nat)] {
             let saved = save(name).await?;
-            forget(table, &chains(&saved));
+            add_placeholders(table, &chains(&saved));
             jumps.push_str(&jumps::missing(name, &saved));
         }
         restore(&(wanted.difference(&old) + &jumps)).await
     }
 }
 
-/// Puts the known chains into `table` with a content that no wanted chain has, so that each is written or deleted.
-fn forget(table: &mut Table, chains: &[&str]) {
-    for chain in chains.iter().filter(|c| ours(c)) {
+/// Adds the proxy's existing chains to `table` with a placeholder rule, so that the next diff rewrites or deletes each of them.
+fn add_placeholders(table: &mut Table, chains: &[&str]) {
+    for chain in chains.iter().filter(|c| is_own_chain(c)) {
         table.rule(chain, "unknown");
     }
 }
 
-/// Whether the proxy made a chain of this name. KUBE-KUBELET-CANARY and the like belong to others.
-fn ours(chain: &str) -> bool {
+/// Whether a chain of this name belongs to the proxy. KUBE-KUBELET-CANARY and the like belong to other programs.
+fn is_own_chain(chain: &str) -> bool {
     const FIXED: [&str; 9] = [
         "KUBE-SERVICES",
         "KUBE-EXTERNAL-SERVICES",
@@ -92,20 +92,20 @@ fn chains(saved: &str) -> Vec<&str> {
 }
 
 async fn save(table: &str) -> Result<String> {
-    run("read the kernel's rules", "iptables-save", &["-t", table], None).await
+    run("read iptables rules", "iptables-save", &["-t", table], None).await
 }
 
 async fn restore(text: &str) -> Result<()> {
-    run("write the kernel's rules", "iptables-restore", &["--noflush", "-w", "5"], Some(text)).await.map(drop)
+    run("write iptables rules", "iptables-restore", &["--noflush", "-w", "5"], Some(text)).await.map(drop)
 }
 
-/// Takes every rule, chain and route of the proxy away.
+/// Removes all rules, chains and routes of the proxy.
 pub async fn cleanup() -> Result<()> {
-    crate::node::cleanup_routes().await?;
+    crate::routes::apply_routes(&BTreeMap::new()).await?;
     for table in ["filter", "nat"] {
         let saved = save(table).await?;
         let mut old = Table::default();
-        forget(&mut old, &chains(&saved));
+        add_placeholders(&mut old, &chains(&saved));
         let names: Vec<&str> = old.names().collect();
         let mut text = format!("*{table}\n");
         for name in &names {

@@ -1,4 +1,4 @@
-//! Services in, rules out: a pure function, tested by tables.
+//! Compiles Services and EndpointSlices to iptables rules. Pure.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -11,14 +11,14 @@ use crate::names::{endpoint_chain, service_chain};
 use crate::ruleset::Ruleset;
 use crate::services::{Endpoint, ServicePort, service_ports};
 
-/// What rules depend on besides Services.
+/// The settings of this node that affect the rules.
 #[derive(Clone, Debug)]
 pub struct CompileConfig {
     /// This node's name: endpoints on it are local.
     pub node_name: String,
     /// This node's zone, for topology hints.
     pub zone: Option<String>,
-    /// The range of all pods' addresses.
+    /// The CIDR of all pods.
     pub cluster_cidr: String,
     /// Whether node ports answer on loopback addresses too.
     pub localhost_node_ports: bool,
@@ -26,13 +26,13 @@ pub struct CompileConfig {
     pub dns_address: Option<IpAddr>,
 }
 
-/// The mark of packets whose source is to be rewritten.
+/// The mark of packets that need SNAT.
 const MASQUERADE: &str = "0x4000/0x4000";
 
 /// The rules that make Services reachable on this node.
 pub fn compile(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], config: &CompileConfig) -> Ruleset {
     let mut compiler = Compiler { rules: Ruleset::default(), config };
-    compiler.fixed();
+    compiler.base_rules();
     let ports = service_ports(services, slices, &config.node_name);
     if let Some(address) = config.dns_address.filter(|address| ports.iter().all(|port| port.cluster_ip != *address)) {
         compiler.node_dns(address);
@@ -46,12 +46,12 @@ pub fn compile(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], config:
 
 /// Where packets for one Service port go.
 struct Targets {
-    /// The chain for clients that may go anywhere, if there are endpoints.
+    /// The chain for the `Cluster` traffic policy, if there are endpoints.
     cluster: Option<String>,
-    /// The chain for clients that must stay on this node, if it has endpoints.
+    /// The chain for the `Local` traffic policy, if this node has endpoints.
     local: Option<String>,
-    /// Whether there are endpoints at all, though none may be for this node.
-    any: bool,
+    /// Whether there are endpoints on any node.
+    has_endpoints: bool,
 }
 
 struct Compiler<'a> {
@@ -60,8 +60,8 @@ struct Compiler<'a> {
 }
 
 impl Compiler<'_> {
-    /// Rules that hold whatever Services there are.
-    fn fixed(&mut self) {
+    /// The rules that do not depend on Services.
+    fn base_rules(&mut self) {
         let cidr = &self.config.cluster_cidr;
         let nat = &mut self.rules.nat;
         for chain in ["KUBE-SERVICES", "KUBE-NODEPORTS"] {
@@ -69,7 +69,7 @@ impl Compiler<'_> {
         }
         nat.rule("KUBE-MARK-MASQ", "-j MARK --or-mark 0x4000");
         nat.rule("KUBE-POSTROUTING", format!("-m mark ! --mark {MASQUERADE} -j RETURN"));
-        // The mark goes away, so that a packet which passes again through an overlay is not rewritten twice.
+        // Clearing the mark keeps a packet that passes again, inside an overlay, from being masqueraded twice.
         nat.rule("KUBE-POSTROUTING", "-j MARK --xor-mark 0x4000");
         nat.rule("KUBE-POSTROUTING", "-m comment --comment \"kubernetes service traffic requiring SNAT\" -j MASQUERADE --random-fully");
         nat.rule("TRICORN-POSTROUTING", format!("-d {cidr} -j RETURN"));
@@ -109,7 +109,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// The last rule of KUBE-SERVICES: what is for this node itself may be for a node port.
+    /// The last rule of KUBE-SERVICES sends packets for the node's own addresses to the node port rules.
     fn node_ports(&mut self) {
         let loopback = if self.config.localhost_node_ports { "" } else { "! -d 127.0.0.0/8 " };
         self.rules.nat.rule(
@@ -129,13 +129,13 @@ impl Compiler<'_> {
             Some(chain) => {
                 let comment = comment(&format!("{} cluster IP", port.name));
                 self.rules.nat.rule("KUBE-SERVICES", format!("{comment} {address} -j {chain}"));
-                // What comes from outside the pods' network would be answered past this node, so its source changes.
+                // Without SNAT, the reply to a client outside the pod network would bypass this node.
                 let masquerade = format!("{comment} {address} ! -s {} -j KUBE-MARK-MASQ", self.config.cluster_cidr);
                 self.rules.nat.chain(chain).insert(0, masquerade);
             }
-            None => self.refuse("KUBE-SERVICES", port, &address, targets.any),
+            None => self.reject_or_drop("KUBE-SERVICES", port, &address, targets.has_endpoints),
         }
-        if port.external() {
+        if port.is_external() {
             self.external(port, &targets);
         }
         if let Some(check) = port.health_check_node_port {
@@ -147,36 +147,36 @@ impl Compiler<'_> {
         }
     }
 
-    /// Makes the chains that spread packets over endpoints.
+    /// Adds the load-balancing chains and the endpoint chains of a port.
     fn targets(&mut self, port: &ServicePort) -> Targets {
-        let anywhere = port.anywhere(&self.config.node_name, self.config.zone.as_deref());
-        let here = port.here();
+        let cluster_endpoints = port.cluster_endpoints(&self.config.node_name, self.config.zone.as_deref());
+        let local_endpoints = port.local_endpoints();
         let wants_local = port.internal_local || port.external_local;
-        let wants_cluster = !port.internal_local || port.external();
+        let wants_cluster = !port.internal_local || port.is_external();
         let used: BTreeSet<&Endpoint> =
-            anywhere.iter().filter(|_| wants_cluster).chain(here.iter().filter(|_| wants_local)).copied().collect();
+            cluster_endpoints.iter().filter(|_| wants_cluster).chain(local_endpoints.iter().filter(|_| wants_local)).copied().collect();
         for endpoint in used {
             self.endpoint(port, endpoint);
         }
-        let any = !anywhere.is_empty() || !here.is_empty();
-        let cluster = self.spread("KUBE-SVC-", port, &anywhere, wants_cluster);
-        let local = self.spread("KUBE-SVL-", port, &here, wants_local);
-        Targets { cluster, local, any }
+        let has_endpoints = !cluster_endpoints.is_empty() || !local_endpoints.is_empty();
+        let cluster = self.load_balance("KUBE-SVC-", port, &cluster_endpoints, wants_cluster);
+        let local = self.load_balance("KUBE-SVL-", port, &local_endpoints, wants_local);
+        Targets { cluster, local, has_endpoints }
     }
 
-    /// The chain of one endpoint: rewrites the destination.
+    /// Adds the DNAT chain of one endpoint.
     fn endpoint(&mut self, port: &ServicePort, endpoint: &Endpoint) {
         let (protocol, target) = (port.protocol.as_str(), endpoint.target());
         let chain = endpoint_chain(&port.name, protocol, &target);
         let comment = comment(&port.name);
-        // A pod that reaches itself through its Service would answer itself directly: its source changes.
+        // Hairpin traffic needs SNAT: a pod that reaches itself through its Service would reply to itself directly.
         self.rules.nat.rule(&chain, format!("{comment} -s {} -j KUBE-MARK-MASQ", endpoint.ip));
-        let remember = if port.affinity.is_some() { format!(" -m recent --name {chain} --set") } else { String::new() };
-        self.rules.nat.rule(&chain, format!("{comment}{remember} -m {protocol} -p {protocol} -j DNAT --to-destination {target}"));
+        let record_client = if port.affinity.is_some() { format!(" -m recent --name {chain} --set") } else { String::new() };
+        self.rules.nat.rule(&chain, format!("{comment}{record_client} -m {protocol} -p {protocol} -j DNAT --to-destination {target}"));
     }
 
-    /// The chain that picks one of `endpoints`; none when there are none.
-    fn spread(&mut self, prefix: &str, port: &ServicePort, endpoints: &[&Endpoint], wanted: bool) -> Option<String> {
+    /// Adds the chain that picks one of `endpoints`, and returns its name. `None` if it is not needed.
+    fn load_balance(&mut self, prefix: &str, port: &ServicePort, endpoints: &[&Endpoint], wanted: bool) -> Option<String> {
         if endpoints.is_empty() || !wanted {
             return None;
         }
@@ -195,9 +195,9 @@ impl Compiler<'_> {
         for (index, endpoint) in endpoints.iter().enumerate() {
             let (comment, to) = named(endpoint);
             let left = endpoints.len() - index;
-            let chance =
+            let probability =
                 if left == 1 { String::new() } else { format!(" -m statistic --mode random --probability {:.10}", 1.0 / left as f64) };
-            self.rules.nat.rule(&chain, format!("{comment}{chance} -j {to}"));
+            self.rules.nat.rule(&chain, format!("{comment}{probability} -j {to}"));
         }
         Some(chain)
     }
@@ -219,7 +219,7 @@ impl Compiler<'_> {
                 self.rules.nat.rule("KUBE-SERVICES", format!("{comment} {address} -j {chain}"));
             }
             if policy.is_none() {
-                self.refuse("KUBE-EXTERNAL-SERVICES", port, &address, targets.any);
+                self.reject_or_drop("KUBE-EXTERNAL-SERVICES", port, &address, targets.has_endpoints);
             }
         }
         if let Some(node_port) = port.node_port {
@@ -230,7 +230,7 @@ impl Compiler<'_> {
             }
             if policy.is_none() {
                 let address = format!("-m addrtype --dst-type LOCAL -m {protocol} -p {protocol} --dport {node_port}");
-                self.refuse("KUBE-EXTERNAL-SERVICES", port, &address, targets.any);
+                self.reject_or_drop("KUBE-EXTERNAL-SERVICES", port, &address, targets.has_endpoints);
             }
         }
         if !port.source_ranges.is_empty() && !port.load_balancer_ips.is_empty() {
@@ -238,7 +238,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// What is done with packets from outside before they are spread.
+    /// Adds the KUBE-EXT chain, which applies `externalTrafficPolicy`.
     fn external_chain(&mut self, port: &ServicePort, chain: &str, targets: &Targets) {
         let name = &port.name;
         let nat = &mut self.rules.nat;
@@ -260,14 +260,14 @@ impl Compiler<'_> {
         }
     }
 
-    /// Packets that came through a load balancer from elsewhere than its source ranges are dropped.
+    /// Drops load balancer traffic from outside `loadBalancerSourceRanges`.
     fn firewall(&mut self, port: &ServicePort) {
         let chain = service_chain("KUBE-FW-", &port.name, port.protocol.as_str());
         let filter = &mut self.rules.filter;
         for ip in &port.load_balancer_ips {
             let comment = comment(&format!("{} loadbalancer IP", port.name));
             let protocol = port.protocol.as_str();
-            // By now the destination is an endpoint: what it was before is in the connection's record.
+            // The filter table sees packets after DNAT, so the original destination comes from conntrack.
             let original = format!("-m conntrack --ctorigdst {ip} -m {protocol} -p {protocol} --ctorigdstport {}", port.port);
             filter.rule("KUBE-PROXY-FIREWALL", format!("{comment} {original} -j {chain}"));
         }
@@ -279,10 +279,10 @@ impl Compiler<'_> {
         filter.rule(&chain, format!("{comment_other} -j DROP"));
     }
 
-    /// No endpoint at all is refused, so that clients know at once; endpoints on other nodes only is dropped, so that
-    /// load balancers try another node.
-    fn refuse(&mut self, chain: &str, port: &ServicePort, address: &str, any: bool) {
-        let (why, verdict) = if any { ("no local endpoints", "DROP") } else { ("no endpoints", "REJECT") };
+    /// Without any endpoint, rejects traffic so that clients fail fast. With endpoints on other nodes only, drops it so that load
+    /// balancers try another node.
+    fn reject_or_drop(&mut self, chain: &str, port: &ServicePort, address: &str, has_endpoints: bool) {
+        let (why, verdict) = if has_endpoints { ("no local endpoints", "DROP") } else { ("no endpoints", "REJECT") };
         let comment = comment(&format!("{} has {why}", port.name));
         self.rules.filter.rule(chain, format!("{comment} {address} -j {verdict}"));
     }
@@ -293,7 +293,7 @@ fn destination(port: &ServicePort, ip: Ipv4Addr, number: u16) -> String {
     format!("-m {protocol} -p {protocol} -d {ip} --dport {number}")
 }
 
-/// A comment of iptables holds 255 characters; names are made of letters, digits and `-./:` only.
+/// An iptables comment holds at most 255 characters. Names consist of letters, digits and `-./:` only.
 fn comment(text: &str) -> String {
     let text: String = text.chars().filter(|c| *c != '"' && !c.is_control()).take(255).collect();
     format!("-m comment --comment \"{text}\"")

@@ -1,17 +1,18 @@
-//! Whether the proxy keeps up, on port 10256, and, for load balancers, whether this node has endpoints of a Service.
+//! Health checks for load balancers: the proxy's own on port 10256, and one for each Service with a `healthCheckNodePort`.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use http::{Request, Response, StatusCode};
-use http_body_util::Full;
-use hyper::body::Incoming;
-use hyper::service::service_fn;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::routing::any;
+use axum::{Json, Router};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -19,175 +20,167 @@ use tokio_util::sync::CancellationToken;
 use crate::error::{Error, Result};
 use crate::services::ServicePort;
 
-/// A change that is not in the kernel after so long makes the proxy unhealthy.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The proxy is unhealthy while a change has waited longer than this for a sync.
+const MAX_SYNC_DELAY: Duration = Duration::from_secs(60);
+/// Connections of one listener. Further ones are closed at once.
 const MAX_CONNECTIONS: usize = 256;
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_CONNECTION_AGE: Duration = Duration::from_secs(60);
 
-/// What is known about the proxy's work.
 #[derive(Debug, Default)]
-struct State {
-    synced: bool,
-    waiting_since: Option<Instant>,
-    /// Whether this node is on its way out, so that load balancers look elsewhere.
-    leaving: bool,
+struct HealthState {
+    has_synced: bool,
+    /// When the oldest change that is not yet synced arrived.
+    pending_since: Option<Instant>,
+    /// The node is being removed, so load balancers should stop using it.
+    node_terminating: bool,
 }
 
-/// Shared between the worker and those who ask.
+/// The proxy's health, shared by the sync loop and the health check server.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Health {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<HealthState>>,
 }
 
 impl Health {
-    /// A change has come that is not in the kernel yet.
-    pub(crate) fn waiting(&self) {
-        if let Ok(mut state) = self.state.lock() {
-            state.waiting_since.get_or_insert_with(Instant::now);
-        }
+    /// Records that a change is waiting for a sync.
+    pub(crate) fn mark_pending(&self) {
+        self.state.lock().pending_since.get_or_insert_with(Instant::now);
     }
 
-    /// Everything is in the kernel.
-    pub(crate) fn synced(&self) {
-        if let Ok(mut state) = self.state.lock() {
-            state.synced = true;
-            state.waiting_since = None;
-        }
+    /// Records a successful sync.
+    pub(crate) fn mark_synced(&self, node_terminating: bool) {
+        *self.state.lock() = HealthState { has_synced: true, pending_since: None, node_terminating };
     }
 
-    /// Whether the node is to be left by load balancers.
-    pub(crate) fn leaving(&self, leaving: bool) {
-        if let Ok(mut state) = self.state.lock() {
-            state.leaving = leaving;
-        }
+    fn is_live(&self) -> bool {
+        let state = self.state.lock();
+        state.has_synced && state.pending_since.is_none_or(|since| since.elapsed() < MAX_SYNC_DELAY)
     }
 
-    fn live(&self) -> bool {
-        self.state.lock().is_ok_and(|s| s.synced && s.waiting_since.is_none_or(|since| since.elapsed() < PATIENCE))
+    fn is_eligible(&self) -> bool {
+        self.is_live() && !self.state.lock().node_terminating
     }
 
-    fn eligible(&self) -> bool {
-        self.live() && self.state.lock().is_ok_and(|s| !s.leaving)
+    fn response(&self, healthy: bool) -> (StatusCode, Json<Value>) {
+        (status_code(healthy), Json(json!({ "nodeEligible": self.is_eligible(), "healthy": healthy })))
     }
 
-    fn answer(&self, path: &str) -> (StatusCode, String) {
-        let healthy = match path {
-            "/healthz" => self.eligible(),
-            "/livez" => self.live(),
-            _ => return (StatusCode::NOT_FOUND, "404 page not found\n".to_owned()),
-        };
-        let body = serde_json::json!({ "nodeEligible": self.eligible(), "healthy": healthy }).to_string();
-        (if healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, body)
+    fn router(self) -> Router {
+        Router::new()
+            .route("/healthz", any(async |State(health): State<Self>| health.response(health.is_eligible())))
+            .route("/livez", any(async |State(health): State<Self>| health.response(health.is_live())))
+            .fallback(async || (StatusCode::NOT_FOUND, "404 page not found\n"))
+            .with_state(self)
     }
 }
 
-type Answer = Arc<dyn Fn(&str) -> (StatusCode, String) + Send + Sync>;
+fn status_code(healthy: bool) -> StatusCode {
+    if healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+}
 
-/// Answers GET requests on `listener` until `stop`.
-async fn serve(listener: TcpListener, answer: Answer, stop: CancellationToken) {
+/// Serves `router` until `stop`. `axum::serve` is not used because it has no connection limit and no timeouts.
+async fn serve(listener: TcpListener, router: Router, stop: CancellationToken) {
     let mut connections = JoinSet::new();
-    loop {
+    while let Some((stream, _)) = stop.run_until_cancelled(tricorn_net::accept(&listener)).await {
         while connections.try_join_next().is_some() {}
-        let accepted = tokio::select! {
-            () = stop.cancelled() => return,
-            accepted = listener.accept() => accepted,
-        };
-        let Ok((stream, _)) = accepted else {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            continue;
-        };
-        if connections.len() >= MAX_CONNECTIONS {
-            continue;
-        }
-        let answer = answer.clone();
-        let service = service_fn(move |request: Request<Incoming>| {
-            let (status, body) = answer(request.uri().path());
-            async move {
-                let mut response = Response::new(Full::new(Bytes::from(body)));
-                *response.status_mut() = status;
-                let json = http::HeaderValue::from_static("application/json");
-                response.headers_mut().insert(http::header::CONTENT_TYPE, json);
-                Ok::<_, Infallible>(response)
-            }
-        });
-        connections.spawn(async move {
+        if connections.len() < MAX_CONNECTIONS {
             let connection = hyper::server::conn::http1::Builder::new()
                 .timer(TokioTimer::new())
-                .header_read_timeout(Duration::from_secs(10))
-                .serve_connection(TokioIo::new(stream), service);
-            let _ = tokio::time::timeout(Duration::from_secs(60), connection).await;
-        });
+                .header_read_timeout(HEADER_READ_TIMEOUT)
+                .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router.clone()));
+            connections.spawn(tokio::time::timeout(MAX_CONNECTION_AGE, connection));
+        }
     }
 }
 
 async fn listen(address: SocketAddr) -> Result<TcpListener> {
-    TcpListener::bind(address).await.map_err(|source| Error::Io { what: format!("listen on {address}"), source })
+    TcpListener::bind(address).await.map_err(|source| Error::Io { operation: format!("listen on {address}"), source })
 }
 
 /// Serves /healthz and /livez on `address` until `stop`.
 pub(crate) async fn serve_health(address: SocketAddr, health: Health, stop: CancellationToken) -> Result<()> {
-    let listener = listen(address).await?;
-    serve(listener, Arc::new(move |path| health.answer(path)), stop).await;
+    serve(listen(address).await?, health.router(), stop).await;
     Ok(())
 }
 
-/// A Service and its number of endpoints on this node, as the listener tells them.
-type Told = Arc<Mutex<(String, usize)>>;
+/// What a health check node port reports.
+#[derive(Debug)]
+struct ServiceHealth {
+    /// `NAMESPACE/NAME`.
+    service: String,
+    local_endpoints: usize,
+}
+
+/// Responds on every path, as kube-proxy does.
+async fn service_health(State(health): State<Arc<Mutex<ServiceHealth>>>) -> (StatusCode, Json<Value>) {
+    let health = health.lock();
+    let (namespace, name) = health.service.split_once('/').unwrap_or_default();
+    let body = json!({
+        "service": { "namespace": namespace, "name": name },
+        "localEndpoints": health.local_endpoints,
+        "serviceProxyHealthy": true,
+    });
+    (status_code(health.local_endpoints > 0), Json(body))
+}
 
 /// One listener for each health check node port.
 #[derive(Debug, Default)]
 pub(crate) struct NodePortChecks {
-    running: BTreeMap<u16, (CancellationToken, Told)>,
+    listeners: BTreeMap<u16, (CancellationToken, Arc<Mutex<ServiceHealth>>)>,
     tasks: JoinSet<()>,
 }
 
 impl NodePortChecks {
-    /// Makes the listeners those that `ports` ask for, with their current counts.
+    /// Opens and closes listeners to match `ports`, and updates their endpoint counts.
     pub(crate) async fn update(&mut self, ports: &[ServicePort], stop: &CancellationToken) {
         while self.tasks.try_join_next().is_some() {}
-        let mut wanted: BTreeMap<u16, (String, usize)> = BTreeMap::new();
-        for port in ports.iter().filter(|p| p.external_local) {
-            if let Some(check) = port.health_check_node_port {
-                let local = port.endpoints.iter().filter(|e| e.local && e.ready).count();
-                let entry = wanted.entry(check).or_insert_with(|| (port.service.clone(), 0));
-                entry.1 = entry.1.max(local);
+        let mut wanted: BTreeMap<u16, ServiceHealth> = BTreeMap::new();
+        for port in ports.iter().filter(|port| port.external_local) {
+            if let Some(node_port) = port.health_check_node_port {
+                let local = port.endpoints.iter().filter(|endpoint| endpoint.local && endpoint.ready).count();
+                let health = wanted.entry(node_port).or_insert_with(|| ServiceHealth { service: port.service.clone(), local_endpoints: 0 });
+                health.local_endpoints = health.local_endpoints.max(local);
             }
         }
-        self.running.retain(|port, (token, _)| {
-            let keep = wanted.contains_key(port);
-            if !keep {
-                token.cancel();
-            }
-            keep
-        });
-        for (port, state) in wanted {
-            if let Some((_, shared)) = self.running.get(&port) {
-                if let Ok(mut shared) = shared.lock() {
-                    *shared = state;
-                }
+        for (_, (stop_listener, _)) in self.listeners.extract_if(.., |port, _| !wanted.contains_key(port)) {
+            stop_listener.cancel();
+        }
+        for (port, health) in wanted {
+            if let Some((_, served)) = self.listeners.get(&port) {
+                *served.lock() = health;
                 continue;
             }
             match listen(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))).await {
-                Ok(listener) => self.start(port, state, listener, stop),
-                Err(error) => tracing::warn!(%error, "health check node port"),
+                Ok(listener) => {
+                    let (stop_listener, health) = (stop.child_token(), Arc::new(Mutex::new(health)));
+                    let router = Router::new().fallback(service_health).with_state(health.clone());
+                    self.tasks.spawn(serve(listener, router, stop_listener.clone()));
+                    self.listeners.insert(port, (stop_listener, health));
+                }
+                Err(error) => tracing::warn!(service = health.service, %error, "failed to open a health check node port"),
             }
         }
     }
+}
 
-    fn start(&mut self, port: u16, state: (String, usize), listener: TcpListener, stop: &CancellationToken) {
-        let (token, shared) = (stop.child_token(), Arc::new(Mutex::new(state)));
-        let told = shared.clone();
-        let answer = move |_: &str| {
-            let (service, count) = told.lock().map(|s| s.clone()).unwrap_or_default();
-            let (namespace, name) = service.split_once('/').unwrap_or(("", ""));
-            let status = if count > 0 { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-            let body = serde_json::json!({
-                "service": { "namespace": namespace, "name": name },
-                "localEndpoints": count,
-                "serviceProxyHealthy": true,
-            });
-            (status, body.to_string())
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_terminating_node_is_live_but_not_eligible() {
+        let (listener, health) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Health::default());
+        let address = listener.local_addr().unwrap();
+        let _server = JoinSet::from_iter([serve(listener, health.clone().router(), CancellationToken::new())]);
+        let get = async |path: &str| {
+            let request = axum::http::Request::get(path).body(String::new()).unwrap();
+            tricorn_net::send_request(tokio::net::TcpStream::connect(address).await.unwrap(), request).await.unwrap().0.status().as_u16()
         };
-        self.tasks.spawn(serve(listener, Arc::new(answer), token.clone()));
-        self.running.insert(port, (token, shared));
+        assert_eq!([get("/healthz").await, get("/livez").await, get("/other").await], [503, 503, 404]);
+        health.mark_synced(false);
+        assert_eq!([get("/healthz").await, get("/livez").await], [200, 200]);
+        health.mark_synced(true);
+        assert_eq!([get("/healthz").await, get("/livez").await], [503, 200]);
     }
 }

@@ -1,4 +1,4 @@
-//! The rules in built-in chains that lead into the proxy's own.
+//! The jumps from the built-in chains to the proxy's chains.
 
 /// A jump: table, built-in chain, and rule.
 pub(crate) struct Jump {
@@ -6,7 +6,7 @@ pub(crate) struct Jump {
     pub(crate) chain: &'static str,
     pub(crate) target: &'static str,
     pub(crate) matches: &'static str,
-    /// Whether it must be first in its chain; else it goes to the end.
+    /// Whether it is inserted at the start of its chain. Otherwise it is appended.
     pub(crate) first: bool,
 }
 
@@ -14,7 +14,7 @@ const fn jump(table: &'static str, chain: &'static str, target: &'static str, ma
     Jump { table, chain, target, matches, first: true }
 }
 
-/// All jumps, each table's in the reverse of the order they end up in.
+/// All jumps. Those that are inserted end up in the reverse of this order.
 pub(crate) fn jumps() -> Vec<Jump> {
     let mut all = vec![
         jump("nat", "PREROUTING", "KUBE-SERVICES", "-m comment --comment \"kubernetes service portals\""),
@@ -34,15 +34,15 @@ pub(crate) fn jumps() -> Vec<Jump> {
         ("OUTPUT", "KUBE-PROXY-FIREWALL"),
         ("FORWARD", "KUBE-PROXY-FIREWALL"),
     ] {
-        all.push(jump("filter", chain, target, why(target)));
+        all.push(jump("filter", chain, target, new_connection_match(target)));
     }
     all.push(Jump { first: false, ..jump("nat", "POSTROUTING", "TRICORN-POSTROUTING", "") });
     all.push(Jump { first: false, ..jump("filter", "FORWARD", "TRICORN-FORWARD", "") });
     all
 }
 
-/// Only the first packet of a connection needs these.
-fn why(target: &str) -> &'static str {
+/// The match for a filter chain that only the first packet of a connection has to pass.
+fn new_connection_match(target: &str) -> &'static str {
     match target {
         "KUBE-SERVICES" => "-m conntrack --ctstate NEW -m comment --comment \"kubernetes service portals\"",
         "KUBE-EXTERNAL-SERVICES" => "-m conntrack --ctstate NEW -m comment --comment \"kubernetes externally-visible service portals\"",
@@ -50,15 +50,15 @@ fn why(target: &str) -> &'static str {
     }
 }
 
-/// Restore text that adds the jumps of `table` that the saved rules `saved` lack; empty when all are there.
+/// The `iptables-restore` input that adds the jumps of `table` that are missing from `saved`. Empty if none is.
 pub(crate) fn missing(table: &str, saved: &str) -> String {
-    let there = |j: &Jump| {
+    let is_present = |j: &Jump| {
         let (start, end) = (format!("-A {} ", j.chain), format!("-j {}", j.target));
         saved.lines().any(|line| line.starts_with(&start) && line.trim_end().ends_with(&end))
     };
     let lines: Vec<String> = jumps()
         .iter()
-        .filter(|j| j.table == table && !there(j))
+        .filter(|j| j.table == table && !is_present(j))
         .map(|j| {
             let verb = if j.first { format!("-I {} 1", j.chain) } else { format!("-A {}", j.chain) };
             format!("{verb} {} -j {}", j.matches, j.target).replace("  ", " ")
@@ -67,13 +67,13 @@ pub(crate) fn missing(table: &str, saved: &str) -> String {
     if lines.is_empty() { String::new() } else { format!("*{table}\n{}\nCOMMIT\n", lines.join("\n")) }
 }
 
-/// Restore text that takes away the jumps that `saved` has in `table`.
+/// The `iptables-restore` lines that delete the jumps of `table` that are in `saved`.
 pub(crate) fn removal(table: &str, saved: &str) -> Vec<String> {
     let all = jumps();
-    let ours = |line: &str| {
+    let is_own_jump = |line: &str| {
         all.iter().any(|j| {
             j.table == table && line.starts_with(&format!("-A {} ", j.chain)) && line.trim_end().ends_with(&format!("-j {}", j.target))
         })
     };
-    saved.lines().filter(|line| ours(line)).map(|line| line.replacen("-A ", "-D ", 1)).collect()
+    saved.lines().filter(|line| is_own_jump(line)).map(|line| line.replacen("-A ", "-D ", 1)).collect()
 }

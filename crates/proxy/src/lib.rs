@@ -1,17 +1,18 @@
-//! Services to iptables: a pure compiler from Services and EndpointSlices to rules, an applier that changes only what is
-//! different, and routes to the pods of other nodes.
+//! The Service proxy: a pure compiler from Services and EndpointSlices to iptables rules, an applier that writes only the differences,
+//! and routes to the pods of other nodes.
 //!
-//! It knows the API through `tricorn-client` alone and never pods or containers; with upstream's chain and rule
-//! names, tools and people that know kube-proxy find their way.
+//! It reaches the API only through `tricorn-client`, and must not depend on the kubelet. Chain names and comments are those of kube-proxy,
+//! so that existing tools and runbooks apply.
 
 mod apply;
+mod command;
 mod compile;
 mod conntrack;
 mod error;
 mod health;
 mod jumps;
 mod names;
-mod node;
+mod routes;
 mod ruleset;
 mod runner;
 mod services;

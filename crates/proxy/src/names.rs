@@ -1,4 +1,4 @@
-//! Upstream's names for chains: a prefix and sixteen base32 characters of a hash, so that they fit iptables' limit.
+//! kube-proxy's chain names: a prefix and sixteen base32 characters of a hash, which fit iptables' length limit.
 
 use sha2::{Digest, Sha256};
 
@@ -13,7 +13,7 @@ fn hash(text: &str) -> String {
 }
 
 /// The chain of a Service port with `prefix` (such as `KUBE-SVC-`); `port_name` is `NAMESPACE/NAME` or
-/// `NAMESPACE/NAME:PORT`, `protocol` in small letters.
+/// `NAMESPACE/NAME:PORT`, and `protocol` is in lower case.
 pub fn service_chain(prefix: &str, port_name: &str, protocol: &str) -> String {
     format!("{prefix}{}", hash(&format!("{port_name}{protocol}")))
 }
@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_upstreams() {
+    fn chain_names_match_kube_proxy() {
         // The chain that every cluster has for default/kubernetes:https.
         assert_eq!(service_chain("KUBE-SVC-", "default/kubernetes:https", "tcp"), "KUBE-SVC-NPX46M4PTMTKRN6Y");
         assert_eq!(service_chain("KUBE-SVC-", "kube-system/kube-dns:dns", "udp"), "KUBE-SVC-TCOU7JCQXEZGVUNU");
@@ -36,7 +36,7 @@ mod tests {
     }
 
     #[test]
-    fn each_endpoint_has_its_own() {
+    fn each_endpoint_has_its_own_chain() {
         let one = endpoint_chain("default/web:http", "tcp", "10.42.0.2:80");
         assert_ne!(one, endpoint_chain("default/web:http", "tcp", "10.42.0.3:80"));
         assert_eq!(one.len(), "KUBE-SEP-".len() + 16);

@@ -1,4 +1,4 @@
-//! Rules as data, the difference between two sets of them, and their text for iptables-restore.
+//! iptables rules as data, and the `iptables-restore` input that turns one ruleset into another.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -6,14 +6,14 @@ use std::fmt::Write;
 /// The rules of one chain, in order, each without its `-A CHAIN`.
 pub type Chain = Vec<String>;
 
-/// The chains of one table. Only chains of our own: the built-in ones hold jumps, which are kept elsewhere.
+/// The proxy's chains in one table. The jumps in the built-in chains are handled by the `jumps` module.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
     chains: BTreeMap<String, Chain>,
 }
 
 impl Table {
-    /// Makes sure that a chain is there, empty if it is new.
+    /// Returns a chain, which is created empty if it does not exist.
     pub fn chain(&mut self, name: &str) -> &mut Chain {
         self.chains.entry(name.to_owned()).or_default()
     }
@@ -23,7 +23,7 @@ impl Table {
         self.chain(chain).push(rule.into());
     }
 
-    /// The rules of a chain, if it is there.
+    /// The rules of a chain, if it exists.
     pub fn get(&self, name: &str) -> Option<&Chain> {
         self.chains.get(name)
     }
@@ -33,8 +33,8 @@ impl Table {
         self.chains.keys().map(String::as_str)
     }
 
-    /// What turns `old` into this, for `iptables-restore --noflush`: chains that changed whole, chains that are gone
-    /// last. Empty when nothing changed.
+    /// The input for `iptables-restore --noflush` that turns `old` into this table. It rewrites each changed chain, and then deletes the
+    /// removed chains. Empty if nothing changed.
     fn difference(&self, name: &str, old: &Table) -> String {
         let changed: Vec<_> = self.chains.iter().filter(|(name, rules)| old.chains.get(*name) != Some(rules)).collect();
         let gone: Vec<_> = old.chains.keys().filter(|name| !self.chains.contains_key(*name)).collect();
@@ -42,7 +42,7 @@ impl Table {
             return String::new();
         }
         let mut text = format!("*{name}\n");
-        // Declaring a chain empties it, so that it can then be filled or deleted.
+        // Declaring a chain flushes it, so that it can then be filled or deleted.
         for chain in changed.iter().map(|(name, _)| *name).chain(gone.iter().copied()) {
             let _ = writeln!(text, ":{chain} - [0:0]");
         }
@@ -62,16 +62,16 @@ impl Table {
 /// All rules of the proxy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ruleset {
-    /// Where destinations and sources are rewritten.
+    /// DNAT and SNAT.
     pub nat: Table,
-    /// Where packets are refused.
+    /// Rejecting, dropping and accepting.
     pub filter: Table,
 }
 
 impl Ruleset {
-    /// The text that turns `old` into this, one transaction a table; empty when nothing changed.
+    /// The `iptables-restore` input that turns `old` into this ruleset, with one transaction per table. Empty if nothing changed.
     pub fn difference(&self, old: &Ruleset) -> String {
-        // Refusing comes first: a Service that lost its last endpoint must not lead nowhere in between.
+        // The filter table goes first, so that a Service that lost its last endpoint rejects traffic before its DNAT rules are removed.
         self.filter.difference("filter", &old.filter) + &self.nat.difference("nat", &old.nat)
     }
 }

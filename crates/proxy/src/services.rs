@@ -1,4 +1,4 @@
-//! Services and EndpointSlices in the form rules are made from: one entry for each port of each Service.
+//! Flattens Services and EndpointSlices to the compiler's input: one entry for each port of each Service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -11,8 +11,8 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// Services with this label belong to another proxy.
 const OTHER_PROXY: &str = "service.kubernetes.io/service-proxy-name";
 const HEADLESS: &str = "service.kubernetes.io/headless";
-/// Pairs of a port and an address or endpoint that one Service may have. Each is a few rules, and one manifest could ask for millions.
-const MOST_PAIRS: usize = 100_000;
+/// The limit on a Service's ports times its addresses and endpoints. Each pair is a few rules, and one manifest could ask for millions.
+const MAX_PORT_TARGET_PAIRS: usize = 100_000;
 
 /// A transport protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +35,7 @@ impl Protocol {
         }
     }
 
-    /// Its name in small letters, as iptables takes it.
+    /// The lower-case name that iptables uses.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Tcp => "tcp",
@@ -45,7 +45,7 @@ impl Protocol {
     }
 }
 
-/// A place that a Service port leads to.
+/// One backend of a Service port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Endpoint {
     /// Its address.
@@ -54,15 +54,15 @@ pub struct Endpoint {
     pub port: u16,
     /// Whether it takes new connections.
     pub ready: bool,
-    /// Whether it answers, though it may be on its way out.
+    /// Whether it serves traffic, even if it is terminating.
     pub serving: bool,
-    /// Whether it is on its way out.
+    /// Whether it is terminating.
     pub terminating: bool,
     /// Whether it is on this node.
     pub local: bool,
-    /// Zones whose clients it is meant for; empty when it does not say.
+    /// The zones in its topology hints.
     pub for_zones: BTreeSet<String>,
-    /// Nodes whose clients it is meant for; empty when it does not say.
+    /// The nodes in its topology hints.
     pub for_nodes: BTreeSet<String>,
 }
 
@@ -82,48 +82,48 @@ pub struct ServicePort {
     pub name: String,
     /// The protocol.
     pub protocol: Protocol,
-    /// The Service's own address.
+    /// The cluster IP.
     pub cluster_ip: Ipv4Addr,
     /// The port on that address.
     pub port: u16,
     /// The port on every node's addresses.
     pub node_port: Option<u16>,
-    /// Addresses from outside that lead to the Service.
+    /// `spec.externalIPs`.
     pub external_ips: Vec<Ipv4Addr>,
     /// Addresses of load balancers that pass packets on unchanged.
     pub load_balancer_ips: Vec<Ipv4Addr>,
-    /// Who may come through load balancers; empty means all.
+    /// `spec.loadBalancerSourceRanges`. Empty allows all sources.
     pub source_ranges: Vec<String>,
-    /// Whether clients from outside only reach endpoints on the node they came to.
+    /// Whether `externalTrafficPolicy` is `Local`.
     pub external_local: bool,
-    /// Whether clients inside only reach endpoints on their own node.
+    /// Whether `internalTrafficPolicy` is `Local`.
     pub internal_local: bool,
-    /// How many seconds a client stays with its endpoint, if it does.
+    /// The timeout of `ClientIP` session affinity in seconds, if it is enabled.
     pub affinity: Option<u32>,
     /// Where load balancers ask whether this node has endpoints.
     pub health_check_node_port: Option<u16>,
-    /// Where it leads to, in order of address.
+    /// The endpoints, sorted by address.
     pub endpoints: Vec<Endpoint>,
 }
 
 impl ServicePort {
     /// Whether it can be reached from outside the cluster.
-    pub fn external(&self) -> bool {
+    pub fn is_external(&self) -> bool {
         self.node_port.is_some() || !self.external_ips.is_empty() || !self.load_balancer_ips.is_empty()
     }
 
-    /// The endpoints for clients that may go anywhere: those that are ready and meant for this node; with none ready,
-    /// those that still serve while they end.
-    pub fn anywhere(&self, node: &str, zone: Option<&str>) -> Vec<&Endpoint> {
+    /// The endpoints for the `Cluster` traffic policy: the ready ones, filtered by topology hints. If none is ready, the terminating ones
+    /// that still serve.
+    pub fn cluster_endpoints(&self, node: &str, zone: Option<&str>) -> Vec<&Endpoint> {
         let ready: Vec<&Endpoint> = self.endpoints.iter().filter(|e| e.ready).collect();
         if ready.is_empty() {
             return self.endpoints.iter().filter(|e| e.serving && e.terminating).collect();
         }
-        meant_for(ready, node, zone)
+        filter_by_hints(ready, node, zone)
     }
 
-    /// The endpoints on this node, by the same order of preference.
-    pub fn here(&self) -> Vec<&Endpoint> {
+    /// The endpoints for the `Local` traffic policy, with the same fallback.
+    pub fn local_endpoints(&self) -> Vec<&Endpoint> {
         let ready: Vec<&Endpoint> = self.endpoints.iter().filter(|e| e.local && e.ready).collect();
         if !ready.is_empty() {
             return ready;
@@ -132,18 +132,18 @@ impl ServicePort {
     }
 }
 
-/// Keeps to topology hints only if every endpoint has them and some are for this node.
-fn meant_for<'a>(ready: Vec<&'a Endpoint>, node: &str, zone: Option<&str>) -> Vec<&'a Endpoint> {
+/// Applies topology hints, but only if every endpoint has them and some match this node.
+fn filter_by_hints<'a>(ready: Vec<&'a Endpoint>, node: &str, zone: Option<&str>) -> Vec<&'a Endpoint> {
     if ready.iter().all(|e| !e.for_nodes.is_empty()) {
-        let near: Vec<_> = ready.iter().copied().filter(|e| e.for_nodes.contains(node)).collect();
-        if !near.is_empty() {
-            return near;
+        let hinted: Vec<_> = ready.iter().copied().filter(|e| e.for_nodes.contains(node)).collect();
+        if !hinted.is_empty() {
+            return hinted;
         }
     }
     if let (Some(zone), true) = (zone, ready.iter().all(|e| !e.for_zones.is_empty())) {
-        let near: Vec<_> = ready.iter().copied().filter(|e| e.for_zones.contains(zone)).collect();
-        if !near.is_empty() {
-            return near;
+        let hinted: Vec<_> = ready.iter().copied().filter(|e| e.for_zones.contains(zone)).collect();
+        if !hinted.is_empty() {
+            return hinted;
         }
     }
     ready
@@ -165,7 +165,7 @@ pub fn service_ports(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], n
         let slices = of_service.get(&key).map_or(&[][..], Vec::as_slice);
         ports.extend(ports_of(service, &key, slices, node));
     }
-    // Whoever may make a Service could otherwise take over any other's address.
+    // Otherwise anyone who can create a Service could hijack the cluster IP of another.
     let taken: BTreeSet<Ipv4Addr> = ports.iter().map(|port| port.cluster_ip).collect();
     for port in &mut ports {
         port.external_ips.retain(|ip| !taken.contains(ip));
@@ -182,15 +182,20 @@ fn ports_of(service: &Service, key: &str, slices: &[&EndpointSlice], node: &str)
     }
     let Some(spec) = &service.spec else { return Vec::new() };
     let Some(cluster_ip) = cluster_ip(spec) else { return Vec::new() };
-    let loaded = spec.type_.as_deref() == Some("LoadBalancer");
-    let outside = loaded || spec.type_.as_deref() == Some("NodePort");
-    let has_external = outside || spec.external_ips.as_ref().is_some_and(|ips| !ips.is_empty());
+    let is_load_balancer = spec.type_.as_deref() == Some("LoadBalancer");
+    let has_node_ports = is_load_balancer || spec.type_.as_deref() == Some("NodePort");
+    let has_external = has_node_ports || spec.external_ips.as_ref().is_some_and(|ips| !ips.is_empty());
     let targets = slices.iter().map(|slice| slice.endpoints.as_ref().map_or(0, Vec::len)).sum::<usize>();
-    let (load_balancer_ips, source_ranges) = (if loaded { load_balancer_ips(service) } else { Vec::new() }, source_ranges(spec, loaded));
+    let (load_balancer_ips, source_ranges) =
+        (if is_load_balancer { load_balancer_ips(service) } else { Vec::new() }, source_ranges(spec, is_load_balancer));
     let external_ips = v4(spec.external_ips.iter().flatten());
-    let of_a_port = 1 + targets + external_ips.len() + load_balancer_ips.len() * (1 + source_ranges.len()) + source_ranges.len();
-    if spec.ports.as_ref().map_or(0, Vec::len) * of_a_port > MOST_PAIRS {
-        tracing::warn!(service = key, "a Service is left out: its ports times its addresses and endpoints are more than {MOST_PAIRS}");
+    let pairs_per_port = 1 + targets + external_ips.len() + load_balancer_ips.len() * (1 + source_ranges.len()) + source_ranges.len();
+    if spec.ports.as_ref().map_or(0, Vec::len) * pairs_per_port > MAX_PORT_TARGET_PAIRS {
+        tracing::warn!(
+            service = key,
+            limit = MAX_PORT_TARGET_PAIRS,
+            "skipping a Service: its ports times its addresses and endpoints exceed the limit"
+        );
         return Vec::new();
     }
     let ports = spec.ports.iter().flatten().filter_map(|port| {
@@ -203,14 +208,14 @@ fn ports_of(service: &Service, key: &str, slices: &[&EndpointSlice], node: &str)
             protocol,
             cluster_ip,
             port: u16::try_from(port.port).ok()?,
-            node_port: port.node_port.filter(|p| outside && *p > 0).and_then(|p| u16::try_from(p).ok()),
+            node_port: port.node_port.filter(|p| has_node_ports && *p > 0).and_then(|p| u16::try_from(p).ok()),
             external_ips: external_ips.clone(),
             load_balancer_ips: load_balancer_ips.clone(),
             source_ranges: source_ranges.clone(),
             external_local: has_external && spec.external_traffic_policy.as_deref() == Some("Local"),
             internal_local: spec.internal_traffic_policy.as_deref() == Some("Local"),
             affinity: affinity(spec),
-            health_check_node_port: spec.health_check_node_port.filter(|p| loaded && *p > 0).and_then(|p| u16::try_from(p).ok()),
+            health_check_node_port: spec.health_check_node_port.filter(|p| is_load_balancer && *p > 0).and_then(|p| u16::try_from(p).ok()),
             endpoints: endpoints(slices, &port_name, protocol, node),
         })
     });
@@ -236,15 +241,15 @@ fn load_balancer_ips(service: &Service) -> Vec<Ipv4Addr> {
     direct.filter_map(|i| i.ip.as_ref()?.parse().ok()).collect()
 }
 
-fn source_ranges(spec: &ServiceSpec, loaded: bool) -> Vec<String> {
-    let ranges = spec.load_balancer_source_ranges.iter().flatten().filter(|_| loaded);
-    // Rules are text: only what is a range of IPv4 addresses may enter them.
-    let sound = |range: &str| {
+fn source_ranges(spec: &ServiceSpec, is_load_balancer: bool) -> Vec<String> {
+    let ranges = spec.load_balancer_source_ranges.iter().flatten().filter(|_| is_load_balancer);
+    // These values go into the text of rules, so only valid IPv4 CIDRs may pass.
+    let parse_cidr = |range: &str| {
         let (ip, bits) = range.split_once('/')?;
         let (ip, bits) = (ip.parse::<Ipv4Addr>().ok()?, bits.parse::<u8>().ok().filter(|b| *b <= 32)?);
         Some(format!("{ip}/{bits}"))
     };
-    ranges.filter_map(|range| sound(range.trim())).collect()
+    ranges.filter_map(|range| parse_cidr(range.trim())).collect()
 }
 
 fn affinity(spec: &ServiceSpec) -> Option<u32> {
@@ -263,11 +268,11 @@ fn endpoints(slices: &[&EndpointSlice], port_name: &str, protocol: Protocol, nod
             slice.ports.iter().flatten().filter(|port| {
                 port.name.as_deref().unwrap_or("") == port_name && Protocol::parse(port.protocol.as_deref()) == Some(protocol)
             });
-        // The API takes any number for the port of a slice.
+        // The API does not validate the port number of a slice.
         for number in ports.filter_map(|port| u16::try_from(port.port?).ok()).filter(|number| *number > 0) {
-            for endpoint in slice.endpoints.iter().flatten().filter_map(|e| read(e, number, node)) {
+            for endpoint in slice.endpoints.iter().flatten().filter_map(|e| parse_endpoint(e, number, node)) {
                 let known = found.entry((endpoint.ip, endpoint.port)).or_insert_with(|| endpoint.clone());
-                // An address may be in two slices for a moment: what says it is ready wins.
+                // An address can briefly be in two slices. The ready entry wins.
                 if endpoint.ready && !known.ready {
                     *known = endpoint;
                 }
@@ -277,7 +282,7 @@ fn endpoints(slices: &[&EndpointSlice], port_name: &str, protocol: Protocol, nod
     found.into_values().collect()
 }
 
-fn read(endpoint: &SliceEndpoint, port: u16, node: &str) -> Option<Endpoint> {
+fn parse_endpoint(endpoint: &SliceEndpoint, port: u16, node: &str) -> Option<Endpoint> {
     let ip = endpoint.addresses.first()?.parse().ok()?;
     let conditions = endpoint.conditions.clone().unwrap_or_default();
     let ready = conditions.ready.unwrap_or(true);

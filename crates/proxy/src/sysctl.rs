@@ -2,24 +2,23 @@
 
 use std::path::Path;
 
-use crate::error::run;
+use crate::command::run;
 
-/// Sets what is needed; what cannot be set is said once and does without.
+/// Sets the required sysctls. One that cannot be set is logged and skipped.
 pub(crate) async fn prepare() {
     set("net/ipv4/ip_forward", "1");
     // Node ports on loopback addresses are rewritten to leave over another interface.
     set("net/ipv4/conf/all/route_localnet", "1");
     let bridge = "net/bridge/bridge-nf-call-iptables";
-    // Few systems load it by themselves.
-    if read(bridge).is_some() || run("load the module for bridges", "modprobe", &["br_netfilter"], None).await.is_ok() {
+    // Few distributions load this module by default.
+    if read(bridge).is_some() || run("load br_netfilter", "modprobe", &["br_netfilter"], None).await.is_ok() {
         set(bridge, "1");
     } else {
         tracing::warn!(
-            "the module br_netfilter is missing: a pod that reaches a pod of the same node through a Service gets no answer \
-             (modprobe br_netfilter)"
+            "failed to load br_netfilter: pods cannot reach pods on the same node through a Service; run `modprobe br_netfilter`"
         );
     }
-    // Strict filtering drops what comes back by another way; loose filtering only what no way leads to.
+    // Strict reverse path filtering drops asymmetric replies. Loose filtering drops only packets whose source has no route.
     if read("net/ipv4/conf/all/rp_filter").as_deref() == Some("1") {
         set("net/ipv4/conf/all/rp_filter", "2");
     }
@@ -34,6 +33,6 @@ fn set(name: &str, value: &str) {
         return;
     }
     if let Err(error) = std::fs::write(Path::new("/proc/sys").join(name), value) {
-        tracing::warn!(setting = name, value, %error, "kernel setting not made");
+        tracing::warn!(sysctl = name, value, %error, "failed to set a sysctl");
     }
 }

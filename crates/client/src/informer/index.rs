@@ -47,7 +47,7 @@ impl<K> Clone for Index<K> {
 }
 
 impl<K: Resource + Send + Sync + 'static> Informer<K> {
-    /// The index of `function`, which is built once however many ask for it. It is updated before handlers run.
+    /// The index of `function`, which all callers with the same function share. It is updated before handlers run.
     pub fn index<F: Fn(&K) -> Vec<String> + Send + Sync + 'static>(&self, function: F) -> Index<K> {
         const { assert!(size_of::<F>() == 0, "an index is identified by its function's type, so the function must capture nothing") };
         let (id, state) = (TypeId::of::<F>(), &mut *self.inner.state.write());

@@ -60,7 +60,7 @@ impl Sources {
         let selector = watcher::Config::default().fields(&format!("metadata.name={CONFIG_MAP}"));
         let mut listed = None;
         let watch =
-            tricorn_client::follow(
+            tricorn_client::reflect(
                 Api::<ConfigMap>::namespaced(client, NAMESPACE),
                 selector,
                 CancellationToken::new(),
@@ -122,7 +122,8 @@ impl Sources {
             Ok(mut nameservers) => {
                 nameservers.retain(|server| *server != self.config.address);
                 if nameservers != self.nameservers {
-                    tracing::info!(?nameservers, "forwarding DNS queries to the host's resolvers");
+                    let servers = nameservers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+                    tracing::info!(servers, "forwarding DNS queries to the host's resolvers");
                     self.nameservers = nameservers;
                     self.replace_forwarder();
                 }

@@ -195,10 +195,10 @@ async fn a_forwarding_loop_ends_with_servfail() {
 #[tokio::test]
 async fn only_allowed_clients_are_answered() {
     let server = start(resolver(&[]));
-    let stranger = send_from("127.0.0.9", &server, &query("web.ns.svc", A)).await;
+    let outsider = send_from("127.0.0.9", &server, &query("web.ns.svc", A)).await;
     // Datagrams are handled in order, so the first would have been answered by now.
     assert_eq!(ask(&server, "web.ns.svc", A).await, "NoError 10.43.1.1");
-    assert_eq!(stranger.into_std().unwrap().recv(&mut [0; 512]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    assert_eq!(outsider.into_std().unwrap().recv(&mut [0; 512]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
 
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.9:0".parse().unwrap()).unwrap();

@@ -1,4 +1,4 @@
-//! Tables: Services in, rules out.
+//! The rules that Services compile to.
 
 use std::sync::Arc;
 
@@ -72,14 +72,14 @@ fn sep(ip: &str) -> String {
     endpoint_chain("default/web:http", "tcp", &format!("{ip}:8080"))
 }
 
-/// Where the rules of a nat chain lead to, in order.
+/// The jump targets of a nat chain's rules, in order.
 fn targets(rules: &Ruleset, chain: &str) -> Vec<String> {
     let rules = rules.nat.get(chain).unwrap_or_else(|| panic!("no chain {chain}"));
     rules.iter().map(|r| r.rsplit_once("-j ").unwrap().1.to_owned()).collect()
 }
 
 #[test]
-fn a_cluster_ip_is_spread_evenly() {
+fn a_cluster_ip_is_balanced_evenly() {
     let rules = rules(json!({}), &["10.42.0.2@w1", "10.42.1.2@w2", "10.42.1.3@w2"]);
     assert_eq!(
         *rules.nat.get("KUBE-SERVICES").unwrap(),
@@ -113,7 +113,7 @@ fn a_cluster_ip_is_spread_evenly() {
 }
 
 #[test]
-fn no_endpoints_are_refused_wherever_one_asks() {
+fn a_service_without_endpoints_is_rejected_on_all_its_addresses() {
     let rules = rules(json!({ "type": "NodePort", "ports": [{ "name": "http", "port": 80, "nodePort": 30080 }] }), &[]);
     assert_eq!(
         *rules.filter.get("KUBE-SERVICES").unwrap(),
@@ -129,17 +129,17 @@ fn no_endpoints_are_refused_wherever_one_asks() {
 }
 
 #[test]
-fn endpoints_that_end_serve_only_when_nothing_else_does() {
-    let ending = "10.42.0.2@w1 !ready terminating";
-    let both = rules(json!({}), &[ending, "10.42.1.2@w2"]);
+fn terminating_endpoints_are_used_only_when_none_is_ready() {
+    let terminating = "10.42.0.2@w1 !ready terminating";
+    let both = rules(json!({}), &[terminating, "10.42.1.2@w2"]);
     assert_eq!(targets(&both, &svc("KUBE-SVC-")), ["KUBE-MARK-MASQ".to_owned(), sep("10.42.1.2")]);
     assert!(both.nat.get(&sep("10.42.0.2")).is_none());
-    let alone = rules(json!({}), &[ending, "10.42.1.2@w2 !ready !serving"]);
+    let alone = rules(json!({}), &[terminating, "10.42.1.2@w2 !ready !serving"]);
     assert_eq!(targets(&alone, &svc("KUBE-SVC-")), ["KUBE-MARK-MASQ".to_owned(), sep("10.42.0.2")]);
 }
 
 #[test]
-fn node_ports_and_outside_addresses_hide_the_client() {
+fn node_ports_and_external_addresses_are_masqueraded() {
     let spec = json!({
         "type": "LoadBalancer",
         "externalIPs": ["192.0.2.7"],
@@ -165,7 +165,7 @@ fn node_ports_and_outside_addresses_hide_the_client() {
 }
 
 #[test]
-fn the_local_policy_keeps_clients_addresses_and_their_node() {
+fn the_local_policy_preserves_the_source_address_and_stays_on_the_node() {
     let spec = json!({
         "type": "NodePort", "externalTrafficPolicy": "Local",
         "ports": [{ "name": "http", "port": 80, "nodePort": 30080 }],
@@ -187,7 +187,7 @@ fn rules_internal(endpoints: &[&str]) -> Ruleset {
 }
 
 #[test]
-fn affinity_remembers_and_asks_first() {
+fn session_affinity_is_checked_before_load_balancing() {
     let rules = rules(json!({ "sessionAffinity": "ClientIP" }), &["10.42.0.2@w1", "10.42.1.2@w2"]);
     let chain = rules.nat.get(&svc("KUBE-SVC-")).unwrap();
     assert!(chain[1].contains(&format!("-m recent --name {} --rcheck --seconds 10800 --reap", sep("10.42.0.2"))));
@@ -207,7 +207,7 @@ fn hints_are_followed_only_when_all_have_them() {
 }
 
 #[test]
-fn what_has_no_address_of_its_own_gets_no_rules() {
+fn headless_and_external_name_services_get_no_rules() {
     for spec in [json!({ "clusterIP": "None", "clusterIPs": ["None"] }), json!({ "type": "ExternalName" })] {
         let rules = rules(spec, &["10.42.0.2@w1"]);
         assert_eq!(rules.nat.get("KUBE-SERVICES").unwrap().len(), 1);
@@ -216,7 +216,7 @@ fn what_has_no_address_of_its_own_gets_no_rules() {
 }
 
 #[test]
-fn one_endpoint_less_touches_two_chains() {
+fn removing_an_endpoint_changes_two_chains() {
     let before = rules(json!({}), &["10.42.0.2@w1", "10.42.1.2@w2"]);
     let after = rules(json!({}), &["10.42.0.2@w1"]);
     let text = after.difference(&before);
@@ -227,10 +227,10 @@ fn one_endpoint_less_touches_two_chains() {
 
 #[test]
 fn no_service_takes_the_cluster_ip_of_another() {
-    let mut thief =
+    let mut hijacker =
         Service::clone(&web(json!({ "clusterIP": "10.43.0.6", "clusterIPs": ["10.43.0.6"], "externalIPs": ["10.43.0.5", "192.0.2.1"] })));
-    thief.metadata.name = Some("thief".into());
-    let ports = service_ports(&[web(json!({})), thief.into()], &[], "w1");
+    hijacker.metadata.name = Some("thief".into());
+    let ports = service_ports(&[web(json!({})), hijacker.into()], &[], "w1");
     assert_eq!(ports.iter().flat_map(|port| &port.external_ips).map(ToString::to_string).collect::<Vec<_>>(), ["192.0.2.1"]);
 }
 

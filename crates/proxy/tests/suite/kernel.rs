@@ -16,13 +16,13 @@ fn sh(script: &str) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// A node, two pods behind its bridge, and a client beside it. All go when it is dropped.
-struct Lab {
-    mark: String,
+/// Network namespaces for a node, two pods on its bridge, and an external client. Dropping this deletes them.
+struct TestNetwork {
+    prefix: String,
     servers: Vec<Child>,
 }
 
-impl Drop for Lab {
+impl Drop for TestNetwork {
     fn drop(&mut self) {
         for server in &mut self.servers {
             let _ = server.kill();
@@ -34,16 +34,16 @@ impl Drop for Lab {
     }
 }
 
-impl Lab {
+impl TestNetwork {
     fn new() -> Self {
-        let lab = Self { mark: format!("tricorn-test-{}", std::process::id()), servers: Vec::new() };
-        let node = lab.name("node");
+        let network = Self { prefix: format!("tricorn-test-{}", std::process::id()), servers: Vec::new() };
+        let node = network.name("node");
         for name in ["node", "pod1", "pod2", "out"] {
-            sh(&format!("ip netns add {0}; ip -n {0} link set lo up", lab.name(name)));
+            sh(&format!("ip netns add {0}; ip -n {0} link set lo up", network.name(name)));
         }
         sh(&format!("ip -n {node} link add cni0 type bridge; ip -n {node} addr add 10.42.0.1/24 dev cni0; ip -n {node} link set cni0 up"));
         for (pod, port, address) in [("pod1", "p1", "10.42.0.2"), ("pod2", "p2", "10.42.0.3")] {
-            let pod = lab.name(pod);
+            let pod = network.name(pod);
             sh(&format!(
                 "ip link add eth0 netns {pod} type veth peer name {port} netns {node}
                  ip -n {node} link set dev {port} master cni0; bridge -n {node} link set dev {port} hairpin on
@@ -51,7 +51,7 @@ impl Lab {
                  ip -n {pod} link set eth0 up; ip -n {pod} route add default via 10.42.0.1"
             ));
         }
-        let out = lab.name("out");
+        let out = network.name("out");
         sh(&format!(
             "ip link add eth0 netns {out} type veth peer name eth0 netns {node}
              ip -n {node} addr add 192.0.2.1/24 dev eth0; ip -n {node} link set eth0 up
@@ -63,11 +63,11 @@ impl Lab {
             "nsenter --net=/run/netns/{node} sh -ec 'echo 1 > /proc/sys/net/ipv4/ip_forward
              [ ! -e /proc/sys/net/bridge/bridge-nf-call-iptables ] || echo 1 > /proc/sys/net/bridge/bridge-nf-call-iptables'"
         ));
-        lab
+        network
     }
 
     fn name(&self, host: &str) -> String {
-        format!("{}-{host}", self.mark)
+        format!("{}-{host}", self.prefix)
     }
 
     fn command(&self, host: &str, argv: &[&str]) -> Command {
@@ -76,30 +76,30 @@ impl Lab {
         command
     }
 
-    /// A server in pod `host` that answers each connection with the pod's name, and echoes nothing else.
+    /// Starts a server in the pod `host` that responds to each connection with the pod's name.
     fn serve(&mut self, host: &str) {
         let argv = ["busybox", "nc", "-ll", "-p", "8080", "-e", "echo", host];
         let child = self.command(host, &argv).stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         self.servers.push(child);
     }
 
-    /// What the server at `address` says to `host`; empty when there is none.
-    fn ask(&self, host: &str, address: &str, port: u16) -> String {
+    /// Connects from `host` to `address` and returns the response, which is empty if the connection fails.
+    fn request(&self, host: &str, address: &str, port: u16) -> String {
         let argv = ["busybox", "timeout", "2", "busybox", "nc", "-w", "1", address, &port.to_string()];
         let output = self.command(host, &argv).stdin(Stdio::null()).output().unwrap();
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     }
 
-    fn ask_until(&self, host: &str, address: &str, port: u16, wanted: &[&str]) {
+    fn request_until(&self, host: &str, address: &str, port: u16, wanted: &[&str]) {
         let mut seen = std::collections::BTreeSet::new();
         let begin = Instant::now();
         while !wanted.iter().all(|w| seen.contains(*w)) {
             assert!(begin.elapsed() < Duration::from_secs(20), "{host} asked {address}:{port}: {seen:?}, not {wanted:?}");
-            seen.insert(self.ask(host, address, port));
+            seen.insert(self.request(host, address, port));
         }
     }
 
-    /// Brings the rules for `endpoints` into the node's kernel, over those that are there.
+    /// Runs `steps` in one new proxy process on the node. Each step is a list of endpoints, or `"cleanup"`.
     fn apply(&self, steps: &Value) {
         let test = std::env::current_exe().unwrap();
         let argv = [test.to_str().unwrap(), "--exact", "kernel::inside_the_node", "--nocapture"];
@@ -108,7 +108,7 @@ impl Lab {
     }
 }
 
-/// Not a test of its own: the part of the others that runs in the node's namespace.
+/// Not a test by itself: the part of the test below that runs in the node's namespace.
 #[tokio::test]
 async fn inside_the_node() {
     let Ok(steps) = std::env::var(INSIDE) else { return };
@@ -145,16 +145,16 @@ async fn inside_the_node() {
         applier.apply(&rules).await.unwrap();
         assert!(!applier.apply(&rules).await.unwrap(), "the same rules are written once");
         assert!(applier.verify().await.unwrap());
-        assert!(!applier.apply(&rules).await.unwrap(), "what is there is found to be there");
+        assert!(!applier.apply(&rules).await.unwrap(), "intact rules are not rewritten after a verification");
         sh("iptables -t nat -F KUBE-SERVICES");
         assert!(!applier.verify().await.unwrap());
-        assert!(applier.apply(&rules).await.unwrap(), "what somebody has flushed is written again");
+        assert!(applier.apply(&rules).await.unwrap(), "flushed rules are restored");
     }
 }
 
 #[test]
 fn services_answer_from_pods_nodes_and_outside() {
-    if !nix_root() {
+    if !is_root() {
         eprintln!("skipped: network namespaces need root");
         return;
     }
@@ -162,38 +162,38 @@ fn services_answer_from_pods_nodes_and_outside() {
         eprintln!("skipped: no busybox (Debian package busybox-static)");
         return;
     }
-    let mut lab = Lab::new();
-    lab.serve("pod1");
-    lab.serve("pod2");
-    lab.apply(&json!([["10.42.0.2", "10.42.0.3"]]));
+    let mut network = TestNetwork::new();
+    network.serve("pod1");
+    network.serve("pod2");
+    network.apply(&json!([["10.42.0.2", "10.42.0.3"]]));
     let both = ["pod1", "pod2"];
-    lab.ask_until("pod1", "10.43.0.5", 80, &both);
-    lab.ask_until("node", "10.43.0.5", 80, &both);
-    lab.ask_until("out", "10.43.0.5", 80, &both);
-    lab.ask_until("out", "192.0.2.1", 30080, &both);
-    lab.ask_until("pod2", "192.0.2.1", 30080, &both);
-    // A fresh process knows nothing of the rules that are there, replaces them, and then takes one endpoint away.
-    lab.apply(&json!([["10.42.0.2", "10.42.0.3"], ["10.42.0.3"]]));
+    network.request_until("pod1", "10.43.0.5", 80, &both);
+    network.request_until("node", "10.43.0.5", 80, &both);
+    network.request_until("out", "10.43.0.5", 80, &both);
+    network.request_until("out", "192.0.2.1", 30080, &both);
+    network.request_until("pod2", "192.0.2.1", 30080, &both);
+    // A new process replaces the existing rules, and then removes one endpoint.
+    network.apply(&json!([["10.42.0.2", "10.42.0.3"], ["10.42.0.3"]]));
     for _ in 0..10 {
-        assert_eq!(lab.ask("out", "192.0.2.1", 30080), "pod2");
+        assert_eq!(network.request("out", "192.0.2.1", 30080), "pod2");
     }
-    lab.ask_until("pod2", "10.43.0.5", 80, &["pod2"]);
-    lab.apply(&json!([[]]));
-    // Refused, not left waiting. Between two hosts in one kernel the first refusal may arrive while the client still holds its own
-    // socket, and only the one a second later counts.
+    network.request_until("pod2", "10.43.0.5", 80, &["pod2"]);
+    network.apply(&json!([[]]));
+    // The connection must be rejected, not time out. Between two namespaces the first ICMP error may arrive while the client still holds
+    // its socket's lock, so only the error for the retransmission a second later takes effect.
     let argv = ["busybox", "nc", "-w", "5", "192.0.2.1", "30080"];
-    let output = lab.command("out", &argv).stdin(Stdio::null()).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("Connection refused"), "{said}");
-    // As when its range has been another node's for a while.
-    sh(&format!("ip -n {} route replace 10.42.0.0/24 via 192.0.2.2 proto 184", lab.name("node")));
-    lab.apply(&json!([["10.42.0.2"], "cleanup"]));
-    lab.ask_until("node", "10.42.0.2", 8080, &["pod1"]);
-    let saved = String::from_utf8(lab.command("node", &["iptables-save"]).output().unwrap().stdout).unwrap();
+    let output = network.command("out", &argv).stdin(Stdio::null()).output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(stderr.contains("Connection refused"), "{stderr}");
+    // As if the node's pod CIDR had belonged to another node for a while.
+    sh(&format!("ip -n {} route replace 10.42.0.0/24 via 192.0.2.2 proto 184", network.name("node")));
+    network.apply(&json!([["10.42.0.2"], "cleanup"]));
+    network.request_until("node", "10.42.0.2", 8080, &["pod1"]);
+    let saved = String::from_utf8(network.command("node", &["iptables-save"]).output().unwrap().stdout).unwrap();
     assert!(!saved.contains("KUBE-") && !saved.contains("TRICORN-"), "{saved}");
 }
 
-fn nix_root() -> bool {
+fn is_root() -> bool {
     std::fs::read_to_string("/proc/self/status")
         .is_ok_and(|s| s.lines().any(|l| l.starts_with("Uid:") && l.split_whitespace().nth(2) == Some("0")))
 }

@@ -1,4 +1,4 @@
-//! From Services to rules, and the rules in a kernel.
+//! Tests of the rule compiler, and of its rules in a real kernel.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod compile;

@@ -1,5 +1,5 @@
-//! What a pod demands of a node: selectors, affinity and tolerations. The scheduler and the controllers that place pods
-//! themselves must agree on it, and on what a Service demands of a pod.
+//! Node selectors, node affinity, tolerations and Service selectors. The scheduler and the controllers that place pods themselves must
+//! evaluate these in the same way.
 
 use std::collections::BTreeMap;
 
@@ -11,17 +11,19 @@ pub fn node_labels(node: &Node) -> &BTreeMap<String, String> {
     node.metadata.labels.as_ref().unwrap_or(&EMPTY)
 }
 
-/// Whether the node matches what the pod demands in `nodeSelector` and in its required node affinity.
+/// Whether the node matches the pod's `nodeSelector` and its required node affinity.
+// RENAME: matches_node_affinity
 pub fn matches_demands(pod: &Pod, node: &Node) -> bool {
     let Some(spec) = &pod.spec else { return true };
     let labels = node_labels(node);
-    let plain = spec.node_selector.iter().flatten().all(|(key, value)| labels.get(key) == Some(value));
+    let matches_labels = spec.node_selector.iter().flatten().all(|(key, value)| labels.get(key) == Some(value));
     let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
     let required = affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
-    plain && required.is_none_or(|required| matches_selector(required, node))
+    matches_labels && required.is_none_or(|required| matches_selector(required, node))
 }
 
-/// The selector of a Service, if it takes the pod. Every Service of a namespace is asked about each pod, so nothing is copied.
+/// The Service's selector, if it matches the pod. This runs for every Service of the pod's namespace, so it copies nothing.
+// RENAME: matching_service_selector
 pub fn selector_taking<'a>(service: &'a Service, pod: &Pod) -> Option<&'a BTreeMap<String, String>> {
     let wanted = service.spec.as_ref()?.selector.as_ref()?;
     wanted.iter().all(|(key, value)| pod.metadata.labels.as_ref().and_then(|labels| labels.get(key)) == Some(value)).then_some(wanted)
@@ -41,11 +43,11 @@ pub fn matches_term(term: &NodeSelectorTerm, node: &Node) -> bool {
     let labels = node_labels(node);
     let name = node.metadata.name.as_deref();
     let field = |key: &str| if key == "metadata.name" { name } else { None };
-    expressions.iter().all(|requirement| holds(requirement, labels.get(&requirement.key).map(String::as_str)))
-        && fields.iter().all(|requirement| holds(requirement, field(&requirement.key)))
+    expressions.iter().all(|requirement| matches_requirement(requirement, labels.get(&requirement.key).map(String::as_str)))
+        && fields.iter().all(|requirement| matches_requirement(requirement, field(&requirement.key)))
 }
 
-fn holds(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
+fn matches_requirement(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
     let values = requirement.values.as_deref().unwrap_or_default();
     let listed = |value: &str| values.iter().any(|listed| listed == value);
     let numbers = || Some((value?.parse::<i64>().ok()?, values.first()?.parse::<i64>().ok()?));
@@ -81,12 +83,13 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     }
 }
 
-/// The first taint with one of `effects` that no toleration of the pod covers.
+/// The first taint with one of `effects` that the pod does not tolerate.
+// RENAME: find_untolerated_taint
 pub fn untolerated<'a>(node: &'a Node, pod: &Pod, effects: &[&str]) -> Option<&'a Taint> {
     let taints = node.spec.as_ref()?.taints.as_ref()?;
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
-    let bare = |taint: &&Taint| !tolerations.iter().any(|toleration| tolerates(toleration, taint));
-    taints.iter().filter(|taint| effects.contains(&taint.effect.as_str())).find(bare)
+    let is_untolerated = |taint: &&Taint| !tolerations.iter().any(|toleration| tolerates(toleration, taint));
+    taints.iter().filter(|taint| effects.contains(&taint.effect.as_str())).find(is_untolerated)
 }
 
 #[cfg(test)]
