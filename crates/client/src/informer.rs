@@ -470,7 +470,7 @@ mod tests {
         let hold = |own: Informer<ConfigMap>| informer.on_change(move |_| assert!(!own.is_empty()));
         hold(informer.clone());
         shutdown.cancel();
-        let unreachable = tower::service_fn(async |_| Err::<http::Response<kube::client::Body>, _>(std::io::Error::other("away")));
+        let unreachable = tower::service_fn(async |_| Err::<http::Response<kube::client::Body>, _>(std::io::Error::other("unreachable")));
         informer.clone().run(Api::all(kube::Client::new(unreachable, "default")), watcher::Config::default(), shutdown).await;
         hold(informer.clone());
         assert_eq!(Arc::strong_count(&informer.inner), 1);

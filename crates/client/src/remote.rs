@@ -141,7 +141,10 @@ pub fn remote(config: &RemoteConfig) -> Result<kube::Client, RemoteError> {
         let certificate = certificate.map_err(|error| bad_pem("CA certificate", error))?;
         roots.add(certificate).map_err(|error| bad_pem("CA certificate", error))?;
     }
-    #[expect(deprecated, reason = "ring has no post-quantum key exchange, but it is the one TLS provider that Tricorn links")]
+    #[expect(
+        deprecated,
+        reason = "rustls deprecates ring for lacking post-quantum key exchange; Tricorn links ring anyway, for hashes and certificates"
+    )]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let tls = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

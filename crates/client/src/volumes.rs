@@ -6,7 +6,7 @@ use kube::core::{Selector, SelectorExt};
 use kube::{Resource, ResourceExt};
 use tricorn_meta::Quantity;
 
-use crate::demands::matches_term;
+use crate::scheduling::matches_term;
 
 /// On a claim whose binding is complete.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";

@@ -1,26 +1,26 @@
-//! Parent cgroups: one tree a node, one group a quality-of-service class, one a pod. Containers' own groups are the
-//! runtime's work. Both hierarchies are handled: one directory per controller (version 1), or one for all.
+//! The parent cgroups of containers: one tree for the node, with a cgroup for each QoS class and each pod. The runtime creates the
+//! containers' own cgroups. Both cgroup v1 and v2 are supported.
 
 use std::path::{Path, PathBuf};
 
 use crate::error::{Error, Result};
 
 const MOUNT: &str = "/sys/fs/cgroup";
-/// Version 1 controllers that the kubelet's own groups are made in.
+/// The cgroup v1 controllers in which the kubelet creates its cgroups.
 const CONTROLLERS: [&str; 6] = ["cpu", "cpuacct", "cpuset", "memory", "pids", "freezer"];
 
-/// Limits of one group; nothing set means nothing written.
+/// The limits of one cgroup. A limit that is `None` is left as it is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// Relative share of the processors.
+    /// The relative CPU weight, in cgroup v1 shares.
     pub cpu_shares: Option<u64>,
-    /// Hard limit: microseconds in each 100 ms.
+    /// The CFS quota in microseconds per period.
     pub cpu_quota: Option<i64>,
-    /// Most memory, bytes.
+    /// The memory limit.
     pub memory_bytes: Option<i64>,
 }
 
-/// Length of the period that CPU quotas count in.
+/// The CFS period.
 pub const CPU_PERIOD_MICROSECONDS: i64 = 100_000;
 
 fn unified() -> bool {
@@ -73,7 +73,7 @@ fn ensure_v1(group: &str, limits: Limits) -> Result<()> {
     Ok(())
 }
 
-/// A cpuset group without processors takes no process: it gets its parent's.
+/// A v1 cpuset with empty `cpus` or `mems` accepts no process, so it gets the value of its parent.
 fn inherit(parent: &Path, child: &Path, file: &str) -> Result<()> {
     let own = child.join(file);
     let current = std::fs::read_to_string(&own).map_err(Error::io("read", &own))?;
@@ -89,7 +89,7 @@ fn ensure_v2(group: &str, limits: Limits) -> Result<()> {
     let mut path = PathBuf::from(MOUNT);
     for part in group.split('/').filter(|part| !part.is_empty()) {
         for controller in ["cpu", "cpuset", "memory", "pids"] {
-            // A controller that the machine does not hand down is done without.
+            // A controller that is not delegated to this cgroup is skipped.
             let _ = std::fs::write(path.join("cgroup.subtree_control"), format!("+{controller}"));
         }
         path.push(part);
@@ -110,7 +110,7 @@ fn ensure_v2(group: &str, limits: Limits) -> Result<()> {
     Ok(())
 }
 
-/// Removes a group with everything below it. Groups that still hold processes stay.
+/// Removes a cgroup and its descendants, except for those that still have processes.
 pub fn remove(group: &str) {
     let bases = if unified() {
         vec![PathBuf::from(MOUNT)]
@@ -128,7 +128,7 @@ fn remove_tree(path: &Path) {
             remove_tree(&entry.path());
         }
     }
-    // The files of a cgroup are not removed; the directory goes as a whole.
+    // A cgroup is removed by `rmdir` alone. Its files cannot be unlinked.
     let _ = std::fs::remove_dir(path);
 }
 
@@ -139,6 +139,6 @@ pub fn shares(milli_cpu: i64) -> u64 {
 
 /// CPU quota in a period for a limit in millicores; zero is no limit.
 pub fn quota(milli_cpu: i64) -> i64 {
-    // The least and the most that the kernel takes.
+    // The kernel's minimum and maximum.
     if milli_cpu <= 0 { 0 } else { milli_cpu.saturating_mul(CPU_PERIOD_MICROSECONDS / 1000).clamp(1000, (1 << 44) - 1) }
 }

@@ -1,7 +1,6 @@
-//! The pod network's CNI configuration: a bridge with the node's pod range, written once the range is known.
+//! The CNI configuration of the pod network: a bridge with the node's pod CIDR, written once that is known.
 //!
-//! Pods keep their addresses towards other pods; hiding what leaves the cluster behind the node's address is the
-//! proxy's work, as all packet filtering is.
+//! The bridge plugin does not masquerade. The proxy owns all iptables rules, and masquerades only traffic that leaves the cluster.
 
 use std::path::Path;
 
@@ -11,25 +10,26 @@ use crate::error::{Error, Result};
 
 /// File name of the configuration.
 pub const FILE: &str = "10-tricorn.conflist";
-/// Where the runtime keeps what the plug-ins have said of each sandbox.
-const RESULTS: &str = "/var/lib/cni/results";
+/// Where containerd caches the CNI result of each sandbox.
+const RESULTS_DIR: &str = "/var/lib/cni/results";
 
-/// Removes results that a loss of power has left unreadable, while no runtime writes any: it can stop a sandbox that has none, but not one of these.
-pub fn drop_torn_results() {
-    let ours = std::fs::read_dir(RESULTS)
+/// Removes cached CNI results that a power loss has corrupted. containerd can stop a sandbox without a result, but not one with a corrupt
+/// result. Call this before containerd starts.
+pub fn remove_corrupt_results() {
+    let ours = std::fs::read_dir(RESULTS_DIR)
         .into_iter()
         .flatten()
         .flatten()
         .filter(|file| file.file_name().as_encoded_bytes().starts_with(b"tricorn-"));
     for path in ours.map(|file| file.path()) {
-        let is_torn = std::fs::read(&path).is_ok_and(|text| serde_json::from_slice::<serde_json::Value>(&text).is_err());
-        if is_torn && let Err(error) = std::fs::remove_file(&path) {
-            tracing::warn!(path = %path.display(), %error, "remove a damaged result of the pod network");
+        let is_corrupt = std::fs::read(&path).is_ok_and(|text| serde_json::from_slice::<serde_json::Value>(&text).is_err());
+        if is_corrupt && let Err(error) = std::fs::remove_file(&path) {
+            tracing::warn!(path = %path.display(), %error, "failed to remove a corrupt CNI result");
         }
     }
 }
 
-/// The configuration list for a node's pod range. `state_dir` is where addresses that are in use are remembered.
+/// The configuration list for a node's pod CIDR. `host-local` keeps its address allocations in `state_dir`.
 pub fn conflist(pod_cidr: &str, state_dir: &Path) -> String {
     json!({
         "cniVersion": "0.4.0",
@@ -55,7 +55,7 @@ pub fn conflist(pod_cidr: &str, state_dir: &Path) -> String {
     .to_string()
 }
 
-/// Writes the configuration where the runtime looks for it, whole or not at all. True when it was changed.
+/// Writes the configuration atomically, and returns whether it changed.
 pub fn write(conf_dir: &Path, pod_cidr: &str, state_dir: &Path) -> Result<bool> {
     let path = conf_dir.join(FILE);
     let text = conflist(pod_cidr, state_dir);

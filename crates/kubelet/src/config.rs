@@ -1,4 +1,4 @@
-//! What a kubelet is told when it starts, and where it keeps things.
+//! The kubelet's configuration, and the layout of its directory.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Taint;
 
 use crate::ResolvConf;
 
-/// Everything a kubelet needs to know before it talks to anybody.
+/// The settings of a kubelet.
 #[derive(Debug, Clone)]
 pub struct KubeletConfig {
     /// The Node's name.
@@ -17,9 +17,9 @@ pub struct KubeletConfig {
     pub node_ip: IpAddr,
     /// The kubelet's own directory: pods, volumes, containerd, CNI. An absolute path, short enough for a socket below it.
     pub root_dir: PathBuf,
-    /// Where pod logs go: `NAMESPACE_NAME_UID/CONTAINER/N.log`. Upstream's place is `/var/log/pods`.
+    /// The directory of pod logs, which are `NAMESPACE_NAME_UID/CONTAINER/N.log`. Upstream uses `/var/log/pods`.
     pub pod_logs_dir: PathBuf,
-    /// Image archives to import at start (air-gap preload). Missing is fine.
+    /// Image archives to import at startup, for air-gapped nodes. The directory need not exist.
     pub images_dir: PathBuf,
     /// Where the volumes of the `local-path` StorageClass are kept. An absolute path.
     pub local_storage_dir: PathBuf,
@@ -33,13 +33,14 @@ pub struct KubeletConfig {
     pub private_registry: Option<PathBuf>,
     /// Sysctls outside the safe set that pods may set: names, or prefixes that end in `*`.
     pub allowed_unsafe_sysctls: Vec<String>,
-    /// All pods' addresses, as a CIDR: what is not masqueraded.
+    /// The CIDR of all pods.
+    // RENAME: cluster_cidr
     pub pod_cidr_all: String,
     /// Certificate that 10250 is served with, PEM.
     pub tls_cert: PathBuf,
     /// Its key, PEM.
     pub tls_key: PathBuf,
-    /// Authority that clients of 10250 must be signed by, PEM.
+    /// The CA of the client certificates that 10250 accepts, PEM.
     pub client_ca: PathBuf,
     /// Subjects (CN) that may use 10250; members of `system:masters` always may.
     pub allowed_clients: Vec<String>,
@@ -51,25 +52,25 @@ pub struct KubeletConfig {
     pub runc: PathBuf,
     /// Directory of the CNI plugins.
     pub cni_bin_dir: PathBuf,
-    /// Labels the Node is registered with, beside those the kubelet derives.
+    /// Labels the Node is registered with, in addition to those the kubelet derives.
     pub node_labels: BTreeMap<String, String>,
     /// Taints the Node is registered with.
     pub taints: Vec<Taint>,
     /// Whether the kubelet creates its Node object.
     pub register: bool,
-    /// Most pods the node takes.
+    /// The maximum number of pods on the node.
     pub max_pods: u32,
     /// gitVersion to report, such as `v1.36.2+tricorn0.1.0`.
     pub version: String,
-    /// The parent control group of everything the node runs, relative to the hierarchy's root: one a kubelet, since kubelets that share one
-    /// would clean up each other's pods.
+    /// The parent cgroup of all pods, relative to the hierarchy's root. Each kubelet needs its own: kubelets that shared one would clean
+    /// up each other's pods.
     pub cgroup_parent: String,
-    /// Whether pods end when the kubelet does. A worker that restarts keeps them; a test host takes them along.
+    /// Whether the kubelet stops its pods when it shuts down. This is for test hosts: a worker's pods survive its restart.
     pub stop_pods_on_shutdown: bool,
 }
 
 impl KubeletConfig {
-    /// A configuration with the usual values; the rest is the caller's to change.
+    /// A configuration with default values.
     pub fn new(node_name: &str, node_ip: IpAddr, root_dir: &Path) -> Self {
         Self {
             node_name: node_name.to_owned(),
@@ -107,7 +108,7 @@ impl KubeletConfig {
         self.root_dir.join("containerd")
     }
 
-    /// Where containerd keeps images and what it knows of containers.
+    /// containerd's persistent state: images and container metadata.
     pub fn containerd_root(&self) -> PathBuf {
         self.root_dir.join("containerd/root")
     }
@@ -137,7 +138,7 @@ impl KubeletConfig {
         self.pods_dir().join(uid)
     }
 
-    /// Where the directories of all pods are.
+    /// The parent of all pod directories.
     pub fn pods_dir(&self) -> PathBuf {
         self.root_dir.join("pods")
     }

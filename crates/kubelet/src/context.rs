@@ -1,4 +1,4 @@
-//! What every part of a running kubelet shares.
+//! The state that all parts of a running kubelet share.
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Pod, Service};
@@ -9,15 +9,15 @@ use tricorn_client::Recorder;
 use crate::config::KubeletConfig;
 use crate::cri::Cri;
 use crate::images::pull::ImagePuller;
-use crate::objects::ApiObjects;
+use crate::object_cache::ObjectCache;
 use crate::pod::admission::NodeFeatures;
-use crate::pod::env::Facts;
+use crate::pod::env::DownwardValues;
 use crate::volumes::VolumeManager;
 
-/// What the machine has to give.
+/// The capacity of the machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Machine {
-    /// Processors, thousandths.
+    /// CPUs in millicores.
     pub milli_cpu: i64,
     /// Memory, bytes.
     pub memory_bytes: i64,
@@ -26,8 +26,8 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Asks the operating system.
-    pub fn probe(config: &KubeletConfig) -> Self {
+    /// Reads the capacity from the operating system.
+    pub fn detect(config: &KubeletConfig) -> Self {
         let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
         let kilobytes = text
             .lines()
@@ -41,9 +41,9 @@ impl Machine {
     }
 }
 
-/// Shared by the workers, the server and the node's status.
+/// Shared by the pod workers, the server and the node status loop.
 pub struct Context {
-    /// What the kubelet was told.
+    /// The kubelet's settings.
     pub config: KubeletConfig,
     /// The runtime.
     pub cri: Cri,
@@ -51,30 +51,30 @@ pub struct Context {
     pub(crate) images: std::sync::Arc<ImagePuller>,
     /// What the node can enforce.
     pub features: NodeFeatures,
-    /// The API.
+    /// The API client.
     pub client: kube::Client,
-    /// Events.
+    /// The event recorder.
     pub recorder: Recorder,
     /// ConfigMaps, Secrets, tokens.
-    pub objects: ApiObjects,
+    pub objects: ObjectCache,
     /// The pods' volumes.
     pub volumes: VolumeManager,
     /// All Services, for environment variables.
     pub services: Store<Service>,
-    /// Whether they have been listed. The store itself would wake only one of those who wait for that.
-    pub services_listed: watch::Receiver<bool>,
-    /// The range that sandboxes get their addresses from, once the Node has been seen with one.
-    pub pod_range: watch::Sender<Option<IpNet>>,
-    /// What the machine has.
+    /// Whether `services` has synced. The store's own `wait_until_ready` would wake only one waiter.
+    pub services_synced: watch::Receiver<bool>,
+    /// The Node's pod CIDR, once it is known.
+    pub pod_cidr: watch::Sender<Option<IpNet>>,
+    /// The machine's capacity.
     pub machine: Machine,
 }
 
 impl Context {
-    /// Facts for the downward API.
-    pub fn facts(&self, pod_ips: &[String], pod: &Pod) -> Facts {
+    /// The values that the downward API needs for a pod.
+    pub fn downward_values(&self, pod_ips: &[String], pod: &Pod) -> DownwardValues {
         let host_ip = self.config.node_ip.to_string();
         let pod_ips = if crate::pod::spec::host_network(pod) { vec![host_ip.clone()] } else { pod_ips.to_vec() };
-        Facts {
+        DownwardValues {
             pod_ips,
             host_ip,
             node_milli_cpu: self.machine.milli_cpu,

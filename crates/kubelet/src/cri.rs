@@ -1,4 +1,4 @@
-//! The Container Runtime Interface as the kubelet calls it: every call has a deadline, every error names its object.
+//! The Container Runtime Interface client. Calls have a timeout, and errors name their object.
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -11,37 +11,37 @@ use tricorn_proto::cri::{self, image_service_client::ImageServiceClient, runtime
 
 use crate::error::{Error, Result};
 
-const QUICK: Duration = Duration::from_secs(30);
-const SLOW: Duration = Duration::from_secs(240);
-const MESSAGE_LIMIT_BYTES: usize = 16 << 20;
+const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
+const LONG_TIMEOUT: Duration = Duration::from_secs(240);
+const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
-/// A handle on the runtime. Cheap to clone; it connects when first used and again after the runtime was restarted.
+/// A CRI client. It is cheap to clone, connects on first use, and reconnects after the runtime restarts.
 #[derive(Debug, Clone)]
 pub struct Cri {
     runtime: RuntimeServiceClient<Channel>,
     images: ImageServiceClient<Channel>,
 }
 
-/// The answer to a call of the runtime, or an error that names it: also if it takes longer than `limit`.
+/// Awaits a call to the runtime for at most `timeout`. An error names the operation and the object.
 pub(crate) async fn call<T>(
     operation: &'static str,
     object: &str,
-    limit: Duration,
-    answer: impl Future<Output = Result<Response<T>, Status>>,
+    timeout: Duration,
+    pending: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T> {
-    match tokio::time::timeout(limit, answer).await {
+    match tokio::time::timeout(timeout, pending).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(Error::runtime(operation, object)(status)),
-        Err(_) => Err(Error::Deadline { operation, object: object.to_owned(), limit }),
+        Err(_) => Err(Error::Timeout { operation, object: object.to_owned(), timeout }),
     }
 }
 
 macro_rules! calls {
-    ($($(#[$doc:meta])* $name:ident($client:ident, $request:ident) -> $response:ident, $operation:literal, $limit:ident;)*) => {
+    ($($(#[$doc:meta])* $name:ident($client:ident, $request:ident) -> $response:ident, $operation:literal, $timeout:ident;)*) => {
         $($(#[$doc])*
         pub async fn $name(&self, object: &str, request: cri::$request) -> Result<cri::$response> {
             let mut client = self.$client.clone();
-            call($operation, object, $limit, client.$name(request)).await
+            call($operation, object, $timeout, client.$name(request)).await
         })*
     };
 }
@@ -56,79 +56,79 @@ impl Cri {
             async move { tokio::net::UnixStream::connect(socket).await.map(TokioIo::new) }
         }));
         Self {
-            runtime: RuntimeServiceClient::new(channel.clone()).max_decoding_message_size(MESSAGE_LIMIT_BYTES),
-            images: ImageServiceClient::new(channel).max_decoding_message_size(MESSAGE_LIMIT_BYTES),
+            runtime: RuntimeServiceClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES),
+            images: ImageServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES),
         }
     }
 
     calls! {
         /// Name and version of the runtime.
-        version(runtime, VersionRequest) -> VersionResponse, "ask version of", QUICK;
+        version(runtime, VersionRequest) -> VersionResponse, "get version of", SHORT_TIMEOUT;
         /// Conditions of the runtime: RuntimeReady and NetworkReady.
-        status(runtime, StatusRequest) -> StatusResponse, "ask status of", QUICK;
+        status(runtime, StatusRequest) -> StatusResponse, "get status of", SHORT_TIMEOUT;
         /// Creates and starts a pod sandbox.
-        run_pod_sandbox(runtime, RunPodSandboxRequest) -> RunPodSandboxResponse, "create sandbox for pod", SLOW;
+        run_pod_sandbox(runtime, RunPodSandboxRequest) -> RunPodSandboxResponse, "create sandbox for pod", LONG_TIMEOUT;
         /// Stops a sandbox and takes its network down.
-        stop_pod_sandbox(runtime, StopPodSandboxRequest) -> StopPodSandboxResponse, "stop sandbox", SLOW;
+        stop_pod_sandbox(runtime, StopPodSandboxRequest) -> StopPodSandboxResponse, "stop sandbox", LONG_TIMEOUT;
         /// Removes a sandbox and its containers.
-        remove_pod_sandbox(runtime, RemovePodSandboxRequest) -> RemovePodSandboxResponse, "remove sandbox", SLOW;
+        remove_pod_sandbox(runtime, RemovePodSandboxRequest) -> RemovePodSandboxResponse, "remove sandbox", LONG_TIMEOUT;
         /// State and addresses of a sandbox.
-        pod_sandbox_status(runtime, PodSandboxStatusRequest) -> PodSandboxStatusResponse, "ask status of sandbox", QUICK;
+        pod_sandbox_status(runtime, PodSandboxStatusRequest) -> PodSandboxStatusResponse, "get status of sandbox", SHORT_TIMEOUT;
         /// Sandboxes that match a filter.
-        list_pod_sandbox(runtime, ListPodSandboxRequest) -> ListPodSandboxResponse, "list sandboxes of", QUICK;
+        list_pod_sandbox(runtime, ListPodSandboxRequest) -> ListPodSandboxResponse, "list sandboxes of", SHORT_TIMEOUT;
         /// Creates a container in a sandbox.
-        create_container(runtime, CreateContainerRequest) -> CreateContainerResponse, "create container", SLOW;
+        create_container(runtime, CreateContainerRequest) -> CreateContainerResponse, "create container", LONG_TIMEOUT;
         /// Starts a created container.
-        start_container(runtime, StartContainerRequest) -> StartContainerResponse, "start container", SLOW;
+        start_container(runtime, StartContainerRequest) -> StartContainerResponse, "start container", LONG_TIMEOUT;
         /// Removes a container.
-        remove_container(runtime, RemoveContainerRequest) -> RemoveContainerResponse, "remove container", SLOW;
+        remove_container(runtime, RemoveContainerRequest) -> RemoveContainerResponse, "remove container", LONG_TIMEOUT;
         /// Containers that match a filter.
-        list_containers(runtime, ListContainersRequest) -> ListContainersResponse, "list containers of", QUICK;
+        list_containers(runtime, ListContainersRequest) -> ListContainersResponse, "list containers of", SHORT_TIMEOUT;
         /// State of a container.
-        container_status(runtime, ContainerStatusRequest) -> ContainerStatusResponse, "ask status of container", QUICK;
+        container_status(runtime, ContainerStatusRequest) -> ContainerStatusResponse, "get status of container", SHORT_TIMEOUT;
         /// What containers use.
-        list_container_stats(runtime, ListContainerStatsRequest) -> ListContainerStatsResponse, "list container stats of", QUICK;
+        list_container_stats(runtime, ListContainerStatsRequest) -> ListContainerStatsResponse, "list container stats of", SHORT_TIMEOUT;
         /// Reopens a container's log file after rotation.
-        reopen_container_log(runtime, ReopenContainerLogRequest) -> ReopenContainerLogResponse, "reopen log of container", QUICK;
+        reopen_container_log(runtime, ReopenContainerLogRequest) -> ReopenContainerLogResponse, "reopen log of container", SHORT_TIMEOUT;
         /// Prepares a streaming exec.
-        exec(runtime, ExecRequest) -> ExecResponse, "exec in container", QUICK;
+        exec(runtime, ExecRequest) -> ExecResponse, "exec in container", SHORT_TIMEOUT;
         /// Prepares a streaming attach.
-        attach(runtime, AttachRequest) -> AttachResponse, "attach to container", QUICK;
+        attach(runtime, AttachRequest) -> AttachResponse, "attach to container", SHORT_TIMEOUT;
         /// Prepares a port-forward.
-        port_forward(runtime, PortForwardRequest) -> PortForwardResponse, "forward ports of sandbox", QUICK;
+        port_forward(runtime, PortForwardRequest) -> PortForwardResponse, "forward ports of sandbox", SHORT_TIMEOUT;
         /// All images.
-        list_images(images, ListImagesRequest) -> ListImagesResponse, "list images of", QUICK;
+        list_images(images, ListImagesRequest) -> ListImagesResponse, "list images of", SHORT_TIMEOUT;
         /// One image, if it is there.
-        image_status(images, ImageStatusRequest) -> ImageStatusResponse, "ask status of image", QUICK;
+        image_status(images, ImageStatusRequest) -> ImageStatusResponse, "get status of image", SHORT_TIMEOUT;
         /// Removes an image with all of its names.
-        remove_image(images, RemoveImageRequest) -> RemoveImageResponse, "remove image", SLOW;
-        /// What images take on disk.
-        image_fs_info(images, ImageFsInfoRequest) -> ImageFsInfoResponse, "ask image file system of", QUICK;
+        remove_image(images, RemoveImageRequest) -> RemoveImageResponse, "remove image", LONG_TIMEOUT;
+        /// The disk usage of images.
+        image_fs_info(images, ImageFsInfoRequest) -> ImageFsInfoResponse, "get image file system of", SHORT_TIMEOUT;
     }
 
     /// Stops a container: its stop signal, then SIGKILL after `grace`.
     pub async fn stop_container(&self, id: &str, grace: Duration) -> Result<()> {
         let request = cri::StopContainerRequest { container_id: id.to_owned(), timeout: grace.as_secs() as i64 };
         let mut client = self.runtime.clone();
-        call("stop container", id, grace + SLOW, client.stop_container(request)).await.map(drop)
+        call("stop container", id, grace + LONG_TIMEOUT, client.stop_container(request)).await.map(drop)
     }
 
-    /// Runs a command in a container to its end: exit code, standard output, standard error.
-    pub async fn exec_sync(&self, id: &str, command: &[String], limit: Duration) -> Result<cri::ExecSyncResponse> {
+    /// Runs a command in a container, and returns its exit code and output.
+    pub async fn exec_sync(&self, id: &str, command: &[String], timeout: Duration) -> Result<cri::ExecSyncResponse> {
         let request =
-            cri::ExecSyncRequest { container_id: id.to_owned(), cmd: command.to_vec(), timeout: limit.as_secs_f64().ceil() as i64 };
+            cri::ExecSyncRequest { container_id: id.to_owned(), cmd: command.to_vec(), timeout: timeout.as_secs_f64().ceil() as i64 };
         let mut client = self.runtime.clone();
-        call("exec in container", id, limit + Duration::from_secs(10), client.exec_sync(request)).await
+        call("exec in container", id, timeout + Duration::from_secs(10), client.exec_sync(request)).await
     }
 
-    /// Pulls an image and returns its ID. The only call without a deadline: the caller ends it when it stalls.
+    /// Pulls an image and returns its ID. This is the only call without a timeout: the caller cancels it when it stalls.
     pub async fn pull_image(&self, name: &str, auth: Option<cri::AuthConfig>) -> Result<String> {
         let image = Some(cri::ImageSpec { image: name.to_owned(), ..Default::default() });
         let pulled = self.images.clone().pull_image(cri::PullImageRequest { image, auth, sandbox_config: None }).await;
         Ok(pulled.map_err(Error::runtime("pull image", name))?.into_inner().image_ref)
     }
 
-    /// Whether an image is there, by any of its names.
+    /// Looks up an image by any of its names.
     pub async fn image(&self, name: &str) -> Result<Option<cri::Image>> {
         let request =
             cri::ImageStatusRequest { image: Some(cri::ImageSpec { image: name.to_owned(), ..Default::default() }), verbose: false };

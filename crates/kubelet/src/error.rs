@@ -1,4 +1,4 @@
-//! What can go wrong on a node. Every error names the operation and the object it was about.
+//! The kubelet's error type. Every error names the operation and its object.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,11 +9,11 @@ pub enum Error {
     /// A file, directory, mount or process operation failed.
     #[error("{operation} {}: {source}", path.display())]
     Io {
-        /// What was tried, such as "write".
+        /// The operation, such as "write".
         operation: &'static str,
-        /// The file or directory it was tried on.
+        /// The file or directory.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
     /// The container runtime refused or failed a call.
@@ -23,7 +23,7 @@ pub enum Error {
         operation: &'static str,
         /// The image, sandbox or container.
         object: String,
-        /// The runtime's answer.
+        /// The runtime's error.
         status: Box<tonic::Status>,
     },
     /// The API server refused or failed a request.
@@ -33,22 +33,19 @@ pub enum Error {
         operation: &'static str,
         /// Kind, namespace and name.
         object: String,
-        /// What the client said.
+        /// The client's error.
         source: Box<kube::Error>,
     },
-    /// Something took longer than it may.
-    #[error("{operation} {object}: no answer within {limit:?}")]
-    Deadline {
-        /// What was waited for.
+    /// A call timed out.
+    #[error("{operation} {object}: timed out after {} s", timeout.as_secs_f64())]
+    Timeout {
+        /// The CRI or containerd call.
         operation: &'static str,
-        /// The object it was about.
+        /// The image, sandbox or container.
         object: String,
-        /// How long it was given.
-        limit: Duration,
+        /// The timeout that expired.
+        timeout: Duration,
     },
-    /// A feature that the pod asks for is not there.
-    #[error("{0}: not implemented")]
-    NotImplemented(String),
     /// Input that cannot be used.
     #[error("{0}")]
     Invalid(String),
@@ -57,8 +54,8 @@ pub enum Error {
 /// The result of a kubelet operation.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Whether a call of the runtime has failed, for one that has nothing to do if its object is gone.
-pub(crate) fn unless_gone<T>(done: Result<T>) -> Result<()> {
+/// Turns the runtime's `NotFound` into a success, for a call that has nothing to do if its object is gone.
+pub(crate) fn ignore_not_found<T>(done: Result<T>) -> Result<()> {
     done.map(drop).or_else(|error| if error.is_runtime_not_found() { Ok(()) } else { Err(error) })
 }
 
@@ -69,7 +66,7 @@ impl Error {
         move |source| Error::Io { operation, path, source }
     }
 
-    /// Wraps a runtime's answer with the call and the object.
+    /// Wraps a runtime error with the call and the object.
     pub fn runtime(operation: &'static str, object: &str) -> impl FnOnce(tonic::Status) -> Error {
         let object = object.to_owned();
         move |status| Error::Runtime { operation, object, status: Box::new(status) }
@@ -80,9 +77,9 @@ impl Error {
         move |source| Error::Api { operation, object, source: Box::new(source) }
     }
 
-    /// Whether the API server says that the object does not exist.
-    pub fn is_api_not_found(&self) -> bool {
-        matches!(self, Error::Api { source, .. } if matches!(&**source, kube::Error::Api(status) if status.code == 404))
+    /// Whether the API is unavailable. The client logs an outage once, so callers need not.
+    pub fn is_api_unavailable(&self) -> bool {
+        matches!(self, Error::Api { source, .. } if tricorn_client::is_unavailable(source))
     }
 
     /// Whether the runtime says that the object does not exist.

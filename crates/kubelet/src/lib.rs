@@ -1,6 +1,6 @@
-//! Pods on a node: it watches the pods bound to its node, runs them through the Container Runtime Interface, and
-//! reports their state and the node's. It starts a containerd of its own. It knows the API through a
-//! [`kube::Client`] only, and must never know the store, the registry, or how traffic reaches a Service.
+//! The kubelet: watches the pods bound to its node, runs them through the Container Runtime Interface on a containerd that it starts, and
+//! reports their status and the node's. It reaches the API only through a [`kube::Client`], and must not depend on the store, the
+//! registry or the proxy.
 
 pub mod cgroup;
 pub mod cni;
@@ -11,15 +11,15 @@ pub mod error;
 pub mod images;
 mod kubelet;
 pub mod logs;
-pub mod manager;
 pub mod node;
-pub mod objects;
+pub mod object_cache;
 pub mod pod;
-pub mod probe;
+pub mod pod_manager;
+pub mod prober;
 mod resolv_conf;
-pub mod room;
 mod runtime;
 pub mod server;
+pub mod size_limit;
 pub mod volumes;
 
 pub use config::KubeletConfig;

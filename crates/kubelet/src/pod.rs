@@ -1,12 +1,13 @@
-//! One pod on the node: what is observed of it, what is to be done about it, what is reported.
+//! One pod on the node. Its `worker` repeats a sync: `observe` the runtime, `plan` the next actions, report the `status`, and `execute`.
 
 pub mod admission;
 pub mod backoff;
 pub mod container;
 pub mod dns;
 pub mod env;
-pub mod exec;
+pub mod execute;
 pub mod image;
+pub mod observe;
 pub mod observed;
 pub mod phase;
 pub mod plan;
@@ -14,9 +15,10 @@ pub mod resources;
 pub mod security;
 pub mod spec;
 pub mod status;
+mod termination_message;
 pub mod worker;
 
-/// Labels and annotations by which a kubelet finds its pods again in the runtime: upstream's names.
+/// The labels and annotations by which the kubelet identifies its pods in the runtime. They have upstream's names.
 pub mod labels {
     /// Pod name.
     pub const POD_NAME: &str = "io.kubernetes.pod.name";
@@ -32,7 +34,7 @@ pub mod labels {
     pub const RESTART_COUNT: &str = "io.kubernetes.container.restartCount";
     /// Path of the termination message in the container.
     pub const TERMINATION_PATH: &str = "io.kubernetes.container.terminationMessagePath";
-    /// Where the termination message comes from.
+    /// The container's `terminationMessagePolicy`.
     pub const TERMINATION_POLICY: &str = "io.kubernetes.container.terminationMessagePolicy";
     /// Grace period of the pod, for tools that read it there.
     pub const GRACE_PERIOD: &str = "io.kubernetes.pod.terminationGracePeriod";

@@ -5,20 +5,40 @@
 //! list of names that point at one of them.
 
 use std::collections::{BTreeMap, HashMap};
-use std::io::{Cursor, Read, Seek, SeekFrom};
+use std::io::{Read, Seek, SeekFrom};
 
-use serde_json::{Value, json};
+use oci_spec::image::{
+    ANNOTATION_REF_NAME, Arch, Config, Descriptor, ImageConfigurationBuilder, ImageManifestBuilder, MediaType, Os, RootFsBuilder,
+    SCHEMA_VERSION,
+};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::reference::normalize;
 use crate::error::{Error, Result};
 
-const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
-const OCI_CONFIG: &str = "application/vnd.oci.image.config.v1+json";
-const OCI_LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
-const OCI_LAYER_GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
+/// The annotation in which containerd and Docker export an image's full name.
+const ANNOTATION_IMAGE_NAME: &str = "io.containerd.image.name";
 /// The largest JSON document (index, manifest, configuration) that is read from an archive.
 const DOCUMENT_LIMIT_BYTES: u64 = 8 << 20;
+
+/// The descriptors in an index or a manifest. `ImageIndex` and `ImageManifest` would reject the `null` that Go tools write for an empty list.
+#[derive(Deserialize)]
+struct Children {
+    manifests: Option<Vec<Descriptor>>,
+    config: Option<Descriptor>,
+    layers: Option<Vec<Descriptor>>,
+}
+
+/// One image in the `manifest.json` of a docker archive. `config` and `layers` are paths in the archive.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct DockerImage {
+    config: String,
+    repo_tags: Option<Vec<String>>,
+    layers: Option<Vec<String>>,
+}
 
 /// Where a blob's bytes are.
 #[derive(Debug, Clone)]
@@ -28,7 +48,7 @@ pub enum Source {
         /// Offset of the first byte.
         offset: u64,
     },
-    /// Made here, such as the manifest of a docker archive.
+    /// Generated during the import, such as the OCI manifest for a docker archive.
     Memory(Vec<u8>),
 }
 
@@ -45,9 +65,16 @@ pub struct Blob {
     pub labels: BTreeMap<String, String>,
 }
 
+impl Blob {
+    fn descriptor(&self, media_type: MediaType) -> Result<Descriptor> {
+        let digest: oci_spec::image::Digest = self.digest.parse().map_err(invalid)?;
+        Ok(Descriptor::new(media_type, self.size, digest))
+    }
+}
+
 /// A name and the manifest or index it stands for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Named {
+pub struct ImageName {
     /// The full reference, such as `docker.io/library/busybox:1.35`.
     pub name: String,
     /// Digest of the manifest or index.
@@ -58,13 +85,24 @@ pub struct Named {
     pub size: u64,
 }
 
+impl ImageName {
+    fn new(name: &str, target: &Descriptor) -> Self {
+        Self {
+            name: normalize(name),
+            digest: target.digest().to_string(),
+            media_type: target.media_type().to_string(),
+            size: target.size(),
+        }
+    }
+}
+
 /// What an archive holds.
 #[derive(Debug, Default)]
 pub struct Contents {
     /// Leaves first, so that what is referred to exists before what refers to it.
     pub blobs: Vec<Blob>,
     /// The images.
-    pub images: Vec<Named>,
+    pub images: Vec<ImageName>,
 }
 
 /// An opened archive: an index of the tar, not its bytes.
@@ -76,7 +114,6 @@ pub struct Archive<R> {
 impl<R: Read + Seek> Archive<R> {
     /// Indexes the (uncompressed) tar.
     pub fn open(mut reader: R) -> Result<Self> {
-        let invalid = |source: std::io::Error| Error::Invalid(format!("read image archive: {source}"));
         let mut entries = HashMap::new();
         let mut links = Vec::new();
         let mut tar = tar::Archive::new(&mut reader);
@@ -118,7 +155,6 @@ impl<R: Read + Seek> Archive<R> {
 
     /// Reads part of a blob: `buffer.len()` bytes at most, from `position` within the blob.
     pub fn read_at(&mut self, blob: &Blob, position: u64, buffer: &mut [u8]) -> Result<usize> {
-        let invalid = |source: std::io::Error| Error::Invalid(format!("read image archive: {source}"));
         let wanted = (blob.size.saturating_sub(position) as usize).min(buffer.len());
         match &blob.source {
             Source::Memory(bytes) => {
@@ -144,77 +180,51 @@ impl<R: Read + Seek> Archive<R> {
         Ok(bytes)
     }
 
-    fn json(&mut self, path: &str) -> Result<Value> {
-        let bytes = self.document(path)?;
-        serde_json::from_slice(&bytes).map_err(|error| Error::Invalid(format!("read image archive: {path}: {error}")))
+    fn json<T: DeserializeOwned>(&mut self, path: &str) -> Result<T> {
+        serde_json::from_slice(&self.document(path)?).map_err(|error| invalid(format!("{path}: {error}")))
     }
 
     fn oci(&mut self) -> Result<Contents> {
-        let index = self.json("index.json")?;
+        let index: Children = self.json("index.json")?;
         let mut contents = Contents::default();
         let docker_names = self.docker_names();
-        for descriptor in index["manifests"].as_array().into_iter().flatten() {
+        for descriptor in index.manifests.iter().flatten() {
             if !self.add_descriptor(descriptor, &mut contents)? {
                 continue;
             }
-            let notes = &descriptor["annotations"];
-            let named = notes["io.containerd.image.name"]
-                .as_str()
-                .or_else(|| notes["org.opencontainers.image.ref.name"].as_str().filter(|name| name.contains(['/', ':'])));
-            let names = match named {
-                Some(name) => vec![name.to_owned()],
-                None => docker_names.clone(),
-            };
-            for name in names {
-                contents.images.push(Named {
-                    name: normalize(&name),
-                    digest: text(&descriptor["digest"]),
-                    media_type: text(&descriptor["mediaType"]),
-                    size: descriptor["size"].as_u64().unwrap_or_default(),
-                });
-            }
+            let annotation = |key: &str| descriptor.annotations().as_ref()?.get(key);
+            let name =
+                annotation(ANNOTATION_IMAGE_NAME).or_else(|| annotation(ANNOTATION_REF_NAME).filter(|name| name.contains(['/', ':'])));
+            let names = name.map_or(&docker_names[..], std::slice::from_ref);
+            contents.images.extend(names.iter().map(|name| ImageName::new(name, descriptor)));
         }
         Ok(contents)
     }
 
-    /// Names that a docker manifest beside the OCI index gives, for archives of a single image.
+    /// The names in a docker manifest beside the OCI index, if the archive has a single image.
     fn docker_names(&mut self) -> Vec<String> {
-        let Ok(manifest) = self.json("manifest.json") else { return Vec::new() };
-        match manifest.as_array().map(Vec::as_slice) {
-            Some([only]) => only["RepoTags"].as_array().into_iter().flatten().map(text).collect(),
-            _ => Vec::new(),
-        }
+        self.json::<[DockerImage; 1]>("manifest.json").ok().and_then(|[image]| image.repo_tags).unwrap_or_default()
     }
 
-    /// Adds a blob and all it refers to. False when the archive leaves it out (another platform's manifest).
-    fn add_descriptor(&mut self, descriptor: &Value, contents: &mut Contents) -> Result<bool> {
-        let digest = text(&descriptor["digest"]);
+    /// Adds a blob and all blobs that it references. Returns false if the archive omits it, as it may for another platform's manifest.
+    fn add_descriptor(&mut self, descriptor: &Descriptor, contents: &mut Contents) -> Result<bool> {
+        let digest = descriptor.digest().to_string();
         let path = format!("blobs/{}", digest.replacen(':', "/", 1));
         let Some((offset, size)) = self.entries.get(&path).copied() else { return Ok(false) };
         if contents.blobs.iter().any(|blob| blob.digest == digest) {
             return Ok(true);
         }
-        let kind = descriptor["mediaType"].as_str().unwrap_or_default();
+        // By substring, to cover Docker's media types too.
+        let media_type: &str = descriptor.media_type().as_ref();
         let mut labels = BTreeMap::new();
-        if kind.contains("manifest") || kind.contains("image.index") {
-            let document = self.json(&path)?;
-            let mut label =
-                |name: String, child: &Value| labels.insert(format!("containerd.io/gc.ref.content.{name}"), text(&child["digest"]));
-            let mut children = Vec::new();
-            for (position, child) in document["manifests"].as_array().into_iter().flatten().enumerate() {
-                label(format!("m.{position}"), child);
-                children.push(child.clone());
-            }
-            if document["config"].is_object() {
-                label("config".into(), &document["config"]);
-                children.push(document["config"].clone());
-            }
-            for (position, child) in document["layers"].as_array().into_iter().flatten().enumerate() {
-                label(format!("l.{position}"), child);
-                children.push(child.clone());
-            }
-            for child in children {
-                self.add_descriptor(&child, contents)?;
+        if media_type.contains("manifest") || media_type.contains("image.index") {
+            let children: Children = self.json(&path)?;
+            let manifests = children.manifests.iter().flatten().enumerate().map(|(position, child)| (format!("m.{position}"), child));
+            let config = children.config.iter().map(|child| ("config".to_owned(), child));
+            let layers = children.layers.iter().flatten().enumerate().map(|(position, child)| (format!("l.{position}"), child));
+            for (name, child) in manifests.chain(config).chain(layers) {
+                labels.insert(format!("containerd.io/gc.ref.content.{name}"), child.digest().to_string());
+                self.add_descriptor(child, contents)?;
             }
         }
         contents.blobs.push(Blob { digest, size, source: Source::Range { offset }, labels });
@@ -222,59 +232,50 @@ impl<R: Read + Seek> Archive<R> {
     }
 
     fn docker(&mut self) -> Result<Contents> {
-        let manifest = self.json("manifest.json")?;
         let mut contents = Contents::default();
-        for image in manifest.as_array().into_iter().flatten() {
-            let config_path = text(&image["Config"]);
-            let config = self.document(&config_path)?;
-            let config = Blob { size: config.len() as u64, ..memory_blob(config) };
+        for image in self.json::<Vec<DockerImage>>("manifest.json")? {
+            let config = memory_blob(self.document(&image.config)?);
             let mut labels = BTreeMap::from([("containerd.io/gc.ref.content.config".to_owned(), config.digest.clone())]);
             let mut layers = Vec::new();
-            for (position, path) in image["Layers"].as_array().into_iter().flatten().map(text).enumerate() {
-                let (layer, media_type) = self.layer(&path)?;
+            for (position, path) in image.layers.iter().flatten().enumerate() {
+                let (layer, media_type) = self.layer(path)?;
                 labels.insert(format!("containerd.io/gc.ref.content.l.{position}"), layer.digest.clone());
-                layers.push(json!({"mediaType": media_type, "digest": layer.digest, "size": layer.size}));
+                layers.push(layer.descriptor(media_type)?);
                 if !contents.blobs.iter().any(|blob| blob.digest == layer.digest) {
                     contents.blobs.push(layer);
                 }
             }
-            let document = json!({
-                "schemaVersion": 2,
-                "mediaType": OCI_MANIFEST,
-                "config": {"mediaType": OCI_CONFIG, "digest": config.digest, "size": config.size},
-                "layers": layers,
-            });
-            let mut blob = memory_blob(document.to_string().into_bytes());
-            blob.labels = labels;
-            for name in image["RepoTags"].as_array().into_iter().flatten().map(text) {
-                contents.images.push(Named {
-                    name: normalize(&name),
-                    digest: blob.digest.clone(),
-                    media_type: OCI_MANIFEST.into(),
-                    size: blob.size,
-                });
-            }
-            contents.blobs.extend([config, blob]);
+            let manifest = ImageManifestBuilder::default()
+                .schema_version(SCHEMA_VERSION)
+                .media_type(MediaType::ImageManifest)
+                .config(config.descriptor(MediaType::ImageConfig)?)
+                .layers(layers)
+                .build()
+                .map_err(invalid)?;
+            let manifest = Blob { labels, ..memory_blob(serde_json::to_vec(&manifest).map_err(invalid)?) };
+            let target = manifest.descriptor(MediaType::ImageManifest)?;
+            contents.images.extend(image.repo_tags.iter().flatten().map(|name| ImageName::new(name, &target)));
+            contents.blobs.extend([config, manifest]);
         }
         if contents.images.is_empty() {
-            return Err(Error::Invalid("read image archive: no image in it has a name".into()));
+            return Err(invalid("no image in it has a name"));
         }
         Ok(contents)
     }
 
     /// A layer file, hashed in place.
-    fn layer(&mut self, path: &str) -> Result<(Blob, &'static str)> {
+    fn layer(&mut self, path: &str) -> Result<(Blob, MediaType)> {
         let (offset, size) =
             *self.entries.get(path).ok_or_else(|| Error::Invalid(format!("read image archive: layer {path} is missing")))?;
         let mut blob = Blob { digest: String::new(), size, source: Source::Range { offset }, labels: BTreeMap::new() };
         let mut hash = Sha256::new();
         let mut buffer = vec![0; 1 << 20];
         let mut position = 0;
-        let mut media_type = OCI_LAYER;
+        let mut media_type = MediaType::ImageLayer;
         while position < size {
             let read = self.read_at(&blob, position, &mut buffer)?;
             if position == 0 && buffer.starts_with(&[0x1f, 0x8b]) {
-                media_type = OCI_LAYER_GZIP;
+                media_type = MediaType::ImageLayerGzip;
             }
             hash.update(&buffer[..read]);
             position += read as u64;
@@ -301,8 +302,8 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     })
 }
 
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
+fn invalid(cause: impl std::fmt::Display) -> Error {
+    Error::Invalid(format!("read image archive: {cause}"))
 }
 
 /// Resolves a symbolic link's target against the directory of the link.
@@ -321,56 +322,60 @@ fn join(link: &str, target: &str) -> String {
     parts.join("/")
 }
 
-/// Writes a docker archive with one layer of the given files (path, mode, bytes), in memory.
-pub fn build(name: &str, architecture: &str, files: &[(&str, u32, &[u8])], config: &Value) -> Result<Vec<u8>> {
-    let failed = |source: std::io::Error| Error::Invalid(format!("build image {name}: {source}"));
-    let mut layer = tar::Builder::new(Vec::new());
-    for (path, mode, bytes) in files {
-        let mut header = tar::Header::new_ustar();
-        let (link, bytes): (Option<&str>, &[u8]) = match bytes.strip_prefix(b"->") {
-            Some(target) => (std::str::from_utf8(target).ok(), &[]),
-            None => (None, bytes),
-        };
-        header.set_size(bytes.len() as u64);
-        header.set_mode(*mode);
-        if let Some(target) = link {
-            header.set_entry_type(tar::EntryType::Symlink);
-            layer.append_link(&mut header, path, target).map_err(failed)?;
-        } else if path.ends_with('/') {
-            header.set_entry_type(tar::EntryType::Directory);
-            layer.append_data(&mut header, path, Cursor::new(bytes)).map_err(failed)?;
-        } else {
-            layer.append_data(&mut header, path, Cursor::new(bytes)).map_err(failed)?;
-        }
-    }
-    let layer = layer.into_inner().map_err(failed)?;
-    let configuration = json!({
-        "architecture": architecture,
-        "os": "linux",
-        "config": config,
-        "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{}", hex(&Sha256::digest(&layer)))]},
-    })
-    .to_string();
-    let manifest = json!([{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]).to_string();
+/// Builds a docker archive of an image for this architecture whose only file is the executable `program` at `path`.
+pub(super) fn build(name: &str, path: &str, program: &[u8], config: Config) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
+    let layer = tar_of(&[(path, 0o755, program)])?;
+    let rootfs = RootFsBuilder::default().diff_ids([format!("sha256:{}", hex(&Sha256::digest(&layer)))]).build()?;
+    let config = ImageConfigurationBuilder::default().architecture(Arch::default()).os(Os::Linux).config(config).rootfs(rootfs).build()?;
+    let image = DockerImage { config: "config.json".into(), repo_tags: Some(vec![name.into()]), layers: Some(vec!["layer.tar".into()]) };
+    let (config, manifest) = (serde_json::to_vec(&config)?, serde_json::to_vec(&[image])?);
+    Ok(tar_of(&[("config.json", 0o644, &config), ("layer.tar", 0o644, &layer), ("manifest.json", 0o644, &manifest)])?)
+}
+
+/// A tar of regular files, each given as path, mode and content.
+fn tar_of(files: &[(&str, u32, &[u8])]) -> std::io::Result<Vec<u8>> {
     let mut archive = tar::Builder::new(Vec::new());
-    for (path, bytes) in [("config.json", configuration.as_bytes()), ("layer.tar", &layer), ("manifest.json", manifest.as_bytes())] {
+    for &(path, mode, content) in files {
         let mut header = tar::Header::new_ustar();
-        header.set_size(bytes.len() as u64);
-        header.set_mode(0o644);
-        archive.append_data(&mut header, path, Cursor::new(bytes)).map_err(failed)?;
+        header.set_size(content.len() as u64);
+        header.set_mode(mode);
+        archive.append_data(&mut header, path, content)?;
     }
-    archive.into_inner().map_err(failed)
+    archive.into_inner()
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
+    use std::io::Cursor;
+
+    use serde_json::json;
+
     use super::*;
 
     #[test]
+    fn an_oci_layout_yields_its_named_image_and_skips_missing_platforms() {
+        let path = |content: &str| format!("blobs/sha256/{}", hex(&Sha256::digest(content)));
+        let descriptor = |kind: &str, content: &str| {
+            let digest = memory_blob(content.into()).digest;
+            json!({"mediaType": format!("application/vnd.{kind}+json"), "digest": digest, "size": content.len()})
+        };
+        let manifest = json!({"config": descriptor("oci.image.config.v1", "{}"), "layers": null}).to_string();
+        let platforms = [descriptor("docker.distribution.manifest.v2", &manifest), descriptor("oci.image.manifest.v1", "missing")];
+        let list = json!({"manifests": platforms}).to_string();
+        let mut target = descriptor("oci.image.index.v1", &list);
+        target["annotations"] = json!({ANNOTATION_REF_NAME: "demo:1"});
+        let index = json!({"manifests": [target]}).to_string();
+        let files = [(path("{}"), "{}"), (path(&manifest), &manifest), (path(&list), &list), ("index.json".into(), &index)];
+        let bytes = tar_of(&files.each_ref().map(|(path, content)| (path.as_str(), 0o644, content.as_bytes()))).unwrap();
+        let contents = Archive::open(Cursor::new(bytes)).unwrap().contents().unwrap();
+        assert_eq!(contents.blobs.iter().map(|blob| blob.labels.len()).collect::<Vec<_>>(), [0, 1, 2]);
+        assert_eq!((contents.images[0].name.as_str(), &contents.images[0].digest), ("docker.io/library/demo:1", &contents.blobs[2].digest));
+    }
+
+    #[test]
     fn a_docker_archive_becomes_layer_config_and_manifest_in_that_order() {
-        let bytes =
-            build("demo:1", "amd64", &[("bin/", 0o755, b""), ("bin/x", 0o755, b"hello"), ("bin/y", 0o777, b"->x")], &json!({})).unwrap();
+        let bytes = build("demo:1", "hello", b"hello", Config::default()).unwrap();
         let mut archive = Archive::open(Cursor::new(bytes)).unwrap();
         let contents = archive.contents().unwrap();
         assert_eq!(contents.blobs.len(), 3);

@@ -1,6 +1,8 @@
-//! Images after a loss of power. containerd syncs what it knows of a layer, but not the files that it has unpacked, nor the name of a blob
-//! (its issues 5854 and 10457): they may be empty or gone afterwards, and are never made again. So layers are labelled once they have been
-//! synced, and a node that starts makes containerd forget the others (`docs/decisions/0044-layers-count-once-they-are-synced.md`).
+//! Recovers images after a power loss. containerd fsyncs its metadata for a layer, but neither the unpacked files nor the directory entry of
+//! a blob (containerd issues 5854 and 10457). They can be empty or missing afterwards, and containerd never repairs them.
+//!
+//! So the kubelet periodically syncs new layers and labels them, and removes the unlabelled ones after a reboot. Syncing before each
+//! container start instead would make every pod with a new image wait for all pending writes of the machine.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -15,50 +17,54 @@ use tonic::{Response, Status, Streaming, transport::Channel};
 
 use crate::context::Context;
 use crate::cri::call;
-use crate::error::{Error, Result, unless_gone};
+use crate::error::{Error, Result, ignore_not_found};
 use crate::runtime::SNAPSHOTTER;
 use crate::runtime::api::{connect, in_namespace};
 
-/// The label of a layer whose files are on the disk.
+/// The label of a layer whose files have been synced to disk.
 const SYNCED: &str = "tricorn.dev/synced";
-/// Between two looks for new layers. Nothing but the time to unpack them again depends on it.
-const PERIOD: Duration = Duration::from_secs(60);
-/// For one call of containerd.
-const LIMIT: Duration = Duration::from_secs(120);
+/// How often new layers are synced. This only bounds how many layers are unpacked again after a reboot.
+const SYNC_INTERVAL: Duration = Duration::from_secs(60);
+/// The timeout of one call to containerd.
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Has containerd forget what may have been lost with the power, so that it is unpacked, imported or pulled again. To be called before any pod
-/// is started. If a container runs, the machine has not been off, and nothing is done.
+/// Removes the layers and blobs that a power loss may have damaged, so that they are unpacked, imported or pulled again. Call this before
+/// any pod starts. If a container is running, the machine has not rebooted, and nothing is removed.
 pub async fn drop_unsynced(socket: &Path) -> Result<()> {
     let channel = connect(socket).await?;
     let mut tasks = api::tasks_client::TasksClient::new(channel.clone());
-    if !call("list", "tasks", LIMIT, tasks.list(in_namespace(api::ListTasksRequest::default()))).await?.tasks.is_empty() {
+    if !call("list", "tasks", CALL_TIMEOUT, tasks.list(in_namespace(api::ListTasksRequest::default()))).await?.tasks.is_empty() {
         return Ok(());
     }
     let mut client = SnapshotsClient::new(channel.clone());
     let all = list_snapshots(&mut client).await?;
-    let doubtful = doubtful(&all);
-    for key in &doubtful {
+    let unsynced_snapshots = unsynced_snapshots(&all);
+    for key in &unsynced_snapshots {
         let request = snapshots::RemoveSnapshotRequest { snapshotter: SNAPSHOTTER.into(), key: (*key).into() };
-        unless_gone(call("remove snapshot", key, LIMIT, client.remove(in_namespace(request))).await)?;
+        ignore_not_found(call("remove snapshot", key, CALL_TIMEOUT, client.remove(in_namespace(request))).await)?;
     }
     let blobs = drop_lost_blobs(channel).await?;
-    if doubtful.len() + blobs > 0 {
-        tracing::info!(snapshots = doubtful.len(), blobs, "dropped what may not have reached the disk: it is made again when it is needed");
+    if unsynced_snapshots.len() + blobs > 0 {
+        tracing::info!(
+            snapshots = unsynced_snapshots.len(),
+            blobs,
+            "removed image data that was not synced before the reboot; it is recreated on demand"
+        );
     }
     Ok(())
 }
 
-/// Deletes the records of blobs that have no file, and says how many. A file that is there is whole: it is synced before it gets its name.
+/// Deletes the records of blobs that have no file, and returns their number. An existing file is complete: it is fsynced before its rename.
 async fn drop_lost_blobs(channel: Channel) -> Result<usize> {
     let mut content = api::content_client::ContentClient::new(channel);
-    let pages = call("list", "blobs", LIMIT, whole(content.list(in_namespace(api::ListContentRequest::default())))).await?;
+    let pages = call("list", "blobs", CALL_TIMEOUT, collect_stream(content.list(in_namespace(api::ListContentRequest::default())))).await?;
     let mut lost = 0;
     for api::Info { digest, .. } in pages.into_iter().flat_map(|page| page.info) {
         let first_byte = api::ReadContentRequest { digest: digest.clone(), offset: 0, size: 1 };
-        let read = call("read blob", &digest, LIMIT, whole(content.read(in_namespace(first_byte)))).await;
+        let read = call("read blob", &digest, CALL_TIMEOUT, collect_stream(content.read(in_namespace(first_byte)))).await;
         if read.is_err_and(|error| error.is_runtime_not_found()) {
             let request = api::DeleteContentRequest { digest: digest.clone() };
-            unless_gone(call("delete blob", &digest, LIMIT, content.delete(in_namespace(request))).await)?;
+            ignore_not_found(call("delete blob", &digest, CALL_TIMEOUT, content.delete(in_namespace(request))).await)?;
             lost += 1;
         }
     }
@@ -70,9 +76,9 @@ pub async fn keep_synced(context: Arc<Context>, stop: CancellationToken) {
     let work = async {
         loop {
             if let Err(error) = sync(&context.config.containerd_socket(), &context.config.containerd_root()).await {
-                tracing::warn!(%error, "sync the layers of images");
+                tracing::warn!(%error, "failed to sync image layers to disk");
             }
-            tokio::time::sleep(PERIOD).await;
+            tokio::time::sleep(SYNC_INTERVAL).await;
         }
     };
     stop.run_until_cancelled(work).await;
@@ -80,7 +86,7 @@ pub async fn keep_synced(context: Arc<Context>, stop: CancellationToken) {
 
 async fn sync(socket: &Path, root: &Path) -> Result<()> {
     let mut client = SnapshotsClient::new(connect(socket).await?);
-    // Before the sync: what is unpacked during it is not covered.
+    // Listed before the sync, which does not cover layers that are unpacked meanwhile.
     let mut new = list_snapshots(&mut client).await?;
     new.retain(is_unsynced);
     if new.is_empty() {
@@ -97,29 +103,29 @@ async fn sync(socket: &Path, root: &Path) -> Result<()> {
             info: Some(Info { name: name.clone(), labels: HashMap::from([(SYNCED.into(), "true".into())]), ..Info::default() }),
             update_mask: Some(prost_types::FieldMask { paths: vec![format!("labels.{SYNCED}")] }),
         };
-        unless_gone(call("label snapshot", &name, LIMIT, client.update(in_namespace(request))).await)?;
+        ignore_not_found(call("label snapshot", &name, CALL_TIMEOUT, client.update(in_namespace(request))).await)?;
     }
     Ok(())
 }
 
 pub(super) async fn list_snapshots(client: &mut SnapshotsClient<Channel>) -> Result<Vec<Info>> {
     let request = snapshots::ListSnapshotsRequest { snapshotter: SNAPSHOTTER.into(), filters: Vec::new() };
-    let pages = call("list", "snapshots", LIMIT, whole(client.list(in_namespace(request)))).await?;
+    let pages = call("list", "snapshots", CALL_TIMEOUT, collect_stream(client.list(in_namespace(request)))).await?;
     Ok(pages.into_iter().flat_map(|page| page.info).collect())
 }
 
-/// All messages of an answer that is a stream.
-async fn whole<T>(answer: impl Future<Output = Result<Response<Streaming<T>>, Status>>) -> Result<Response<Vec<T>>, Status> {
-    answer.await?.into_inner().try_collect().await.map(Response::new)
+/// Collects a streamed response.
+async fn collect_stream<T>(response: impl Future<Output = Result<Response<Streaming<T>>, Status>>) -> Result<Response<Vec<T>>, Status> {
+    response.await?.into_inner().try_collect().await.map(Response::new)
 }
 
-/// Snapshots of other kinds are what containers have written, which no later container gets.
+/// Only committed snapshots are image layers. The others are containers' writable layers, which are never reused.
 fn is_unsynced(snapshot: &Info) -> bool {
     snapshot.kind() == Kind::Committed && !snapshot.labels.contains_key(SYNCED)
 }
 
-/// The names of the layers that are not synced and of all that stands on them, each before its parent: only so can they be removed.
-fn doubtful(all: &[Info]) -> Vec<&str> {
+/// The unsynced layers and all their descendants, children first, which is the only order in which they can be removed.
+fn unsynced_snapshots(all: &[Info]) -> Vec<&str> {
     let by_name: HashMap<&str, &Info> = all.iter().map(|snapshot| (&*snapshot.name, snapshot)).collect();
     let chain = |top| std::iter::successors(Some(top), |snapshot: &&Info| by_name.get(&*snapshot.parent).copied()).take(all.len());
     let mut found: Vec<&Info> = all.iter().filter(|snapshot| chain(snapshot).any(is_unsynced)).collect();
@@ -144,17 +150,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_synced_goes_after_all_that_stands_on_it() {
-        for (all, goes) in [
+    fn unsynced_layers_are_removed_after_their_descendants() {
+        for (all, removed) in [
             ("", ""),
             ("a! ab! abc*", ""),
             ("a ab*", "ab a"),
             ("a! ab abc abcd* ax*", "abcd abc ab"),
-            // The power went between two labels.
+            // Power was lost between the labelling of two layers.
             ("ab! a abc* x!", "abc ab a"),
         ] {
             let snapshots: Vec<Info> = all.split_whitespace().map(snapshot).collect();
-            assert_eq!(doubtful(&snapshots).join(" "), goes, "{all}");
+            assert_eq!(unsynced_snapshots(&snapshots).join(" "), removed, "{all}");
         }
     }
 }

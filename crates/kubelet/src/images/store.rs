@@ -1,5 +1,5 @@
-//! Import: an archive's blobs into containerd's content store, its names into containerd's image store. The CRI
-//! plugin notices the new image by itself and unpacks it when a container first needs it.
+//! Imports an archive's blobs into containerd's content store, and its names into the image store. The CRI plugin notices a new image by
+//! itself, and unpacks it when a container first needs it.
 
 use std::collections::HashMap;
 use std::io::{Cursor, Read, Seek, SeekFrom};
@@ -8,7 +8,6 @@ use std::path::Path;
 use containerd_client::services::v1 as api;
 use containerd_client::tonic::{Code, Request, transport::Channel};
 use containerd_client::types::Descriptor;
-use serde_json::json;
 
 use super::archive::{self, Archive, Blob};
 use super::pause;
@@ -36,19 +35,9 @@ pub async fn import<R: Read + Seek + Send>(socket: &Path, source: &str, mut read
     import_plain(socket, source, reader).await
 }
 
-/// Imports the built-in pause image.
+/// Imports the built-in pause image, in place of any other image of its name.
 pub async fn import_pause(socket: &Path) -> Result<()> {
-    let Some(architecture) = pause::Architecture::host() else {
-        return Err(Error::NotImplemented(format!("a pause program for {}", std::env::consts::ARCH)));
-    };
-    let program = pause::executable(architecture);
-    let image = archive::build(
-        pause::IMAGE,
-        architecture.oci_name(),
-        &[("pause", 0o755, &program)],
-        &json!({"Entrypoint": ["/pause"], "User": "65535:65535"}),
-    )?;
-    import_plain(socket, pause::IMAGE, Cursor::new(image)).await.map(drop)
+    import_plain(socket, pause::IMAGE, Cursor::new(pause::archive()?)).await.map(drop)
 }
 
 /// Whether the image of this complete name was imported. Every pod may use it then, also if it was pulled with a Secret before.
@@ -58,7 +47,7 @@ pub(super) async fn is_imported(socket: &Path, name: &str) -> bool {
     found.is_ok_and(|found| found.into_inner().image.is_some_and(|image| image.labels.contains_key(IMPORTED)))
 }
 
-/// A file without a name, so that nothing is left behind whatever happens.
+/// A temporary file without a name, so that a crash leaves nothing behind.
 fn tempfile_unlinked() -> std::io::Result<std::fs::File> {
     use std::os::unix::fs::OpenOptionsExt;
     std::fs::OpenOptions::new().read(true).write(true).custom_flags(libc::O_TMPFILE).mode(0o600).open(std::env::temp_dir())
@@ -151,7 +140,7 @@ impl Writer {
         }
     }
 
-    /// A blob that is there already may come from an image without these references.
+    /// Adds the garbage collection labels to an existing blob, which may have come from an image without these references.
     async fn relabel(&self, blob: &Blob) -> Result<()> {
         if blob.labels.is_empty() {
             return Ok(());
@@ -167,7 +156,7 @@ impl Writer {
         Ok(())
     }
 
-    async fn image(&self, named: &archive::Named) -> Result<()> {
+    async fn image(&self, named: &archive::ImageName) -> Result<()> {
         let mut images = api::images_client::ImagesClient::new(self.channel.clone());
         let image = api::Image {
             name: named.name.clone(),
@@ -191,12 +180,12 @@ impl Writer {
         }
     }
 
-    /// Gives up the lease; should that fail, it expires.
+    /// Deletes the lease. If that fails, the lease expires.
     async fn close(self) {
         let request = api::DeleteRequest { id: self.lease.clone(), sync: false };
         let result = api::leases_client::LeasesClient::new(self.channel.clone()).delete(self.request(request)).await;
         if let Err(status) = result {
-            tracing::debug!(lease = self.lease, error = status.message(), "delete containerd lease");
+            tracing::debug!(lease = self.lease, error = status.message(), "failed to delete a containerd lease");
         }
     }
 }

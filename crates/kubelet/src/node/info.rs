@@ -1,4 +1,4 @@
-//! What the machine says about itself.
+//! Information about the host, for the Node's labels and status.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::config::KubeletConfig;
 
-/// Architecture by Go's name.
+/// The architecture as Go and OCI name it.
 pub fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -52,14 +52,14 @@ pub fn node_info(config: &KubeletConfig, runtime_version: &str) -> Value {
     })
 }
 
-/// Memory that can still be given out, bytes.
+/// `MemAvailable` in bytes.
 pub fn available_memory_bytes() -> i64 {
     let text = read("/proc/meminfo");
     let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
     line.and_then(|rest| rest.split_whitespace().next()?.parse::<i64>().ok()).unwrap_or_default() * 1024
 }
 
-/// Free part of the kubelet's file system, thousandths.
+/// The free share of the kubelet's file system, in thousandths.
 pub fn free_storage_permille(config: &KubeletConfig) -> u64 {
     nix::sys::statvfs::statvfs(&config.root_dir).map_or(1000, |stat| stat.blocks_available() * 1000 / stat.blocks().max(1))
 }

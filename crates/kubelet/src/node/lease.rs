@@ -1,4 +1,4 @@
-//! The node's Lease: renewed while the kubelet lives.
+//! Renews the node's Lease, which is its heartbeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +15,9 @@ use crate::context::Context;
 
 const NAMESPACE: &str = "kube-node-lease";
 const DURATION_SECONDS: i32 = 40;
-const RENEW: Duration = Duration::from_secs(10);
-const RETRY: Duration = Duration::from_secs(1);
-const _: () = assert!(RENEW.as_secs() * 2 < DURATION_SECONDS as u64, "a lease must survive a missed renewal");
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const _: () = assert!(RENEW_INTERVAL.as_secs() * 2 < DURATION_SECONDS as u64, "a lease must survive a missed renewal");
 
 /// Renews the lease until cancelled.
 pub async fn run(context: Arc<Context>, stop: CancellationToken) {
@@ -27,11 +27,11 @@ pub async fn run(context: Arc<Context>, stop: CancellationToken) {
         let pause = match renew(&context, &api, held.take()).await {
             Ok(lease) => {
                 held = Some(lease);
-                RENEW
+                RENEW_INTERVAL
             }
             Err(error) => {
-                tracing::debug!(%error, "renew node lease");
-                RETRY
+                tracing::debug!(%error, "failed to renew the node lease");
+                RETRY_DELAY
             }
         };
         tokio::select! {

@@ -1,4 +1,4 @@
-//! The Node's status, made from what was observed.
+//! Builds the Node's status.
 
 use k8s_openapi::api::core::v1::NodeStatus;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -9,14 +9,14 @@ use tricorn_proto::cri;
 use super::info;
 use crate::context::Context;
 
-/// Most images that a Node lists.
-const IMAGES_LIMIT: usize = 50;
-/// Memory below which the node is under pressure, bytes; as much is kept back from pods.
-const MEMORY_LEAST_BYTES: i64 = 100 << 20;
-/// Free storage below which the node is under pressure, thousandths.
-const STORAGE_LEAST_PERMILLE: u64 = 50;
+/// The most images that a Node's status lists.
+const MAX_IMAGES: usize = 50;
+/// Below this much available memory the node has MemoryPressure. The same amount is subtracted from allocatable memory.
+const MIN_AVAILABLE_MEMORY_BYTES: i64 = 100 << 20;
+/// Below this share of free storage, in thousandths, the node has DiskPressure.
+const MIN_FREE_STORAGE_PERMILLE: u64 = 50;
 
-/// What was observed of the runtime.
+/// The state of the container runtime.
 #[derive(Debug, Clone, Default)]
 pub struct Observed {
     /// Why the node cannot run pods.
@@ -40,8 +40,8 @@ pub fn not_ready(status: &cri::RuntimeStatus) -> Option<String> {
     None
 }
 
-/// Makes the status; transition times of unchanged conditions are those of `old`.
-pub fn make(context: &Context, observed: &Observed, now: Timestamp, old: Option<&NodeStatus>) -> Value {
+/// Builds the status. Unchanged conditions keep their transition times from `old`.
+pub fn build(context: &Context, observed: &Observed, now: Timestamp, old: Option<&NodeStatus>) -> Value {
     let config = &context.config;
     let machine = context.machine;
     let mut images: Vec<Value> = observed
@@ -53,7 +53,7 @@ pub fn make(context: &Context, observed: &Observed, now: Timestamp, old: Option<
         })
         .collect();
     images.sort_by_key(|image| std::cmp::Reverse(image["sizeBytes"].as_u64()));
-    images.truncate(IMAGES_LIMIT);
+    images.truncate(MAX_IMAGES);
     let resources = |memory: i64| {
         json!({
             "cpu": (machine.milli_cpu / 1000).to_string(),
@@ -68,7 +68,7 @@ pub fn make(context: &Context, observed: &Observed, now: Timestamp, old: Option<
             {"type": "Hostname", "address": config.node_name},
         ],
         "capacity": resources(machine.memory_bytes),
-        "allocatable": resources((machine.memory_bytes - MEMORY_LEAST_BYTES).max(0)),
+        "allocatable": resources((machine.memory_bytes - MIN_AVAILABLE_MEMORY_BYTES).max(0)),
         "conditions": conditions(context, observed, now, old),
         "daemonEndpoints": {"kubeletEndpoint": {"Port": config.port}},
         "nodeInfo": info::node_info(config, &observed.runtime_version),
@@ -77,29 +77,30 @@ pub fn make(context: &Context, observed: &Observed, now: Timestamp, old: Option<
 }
 
 fn conditions(context: &Context, observed: &Observed, now: Timestamp, old: Option<&NodeStatus>) -> Vec<Value> {
-    let short_memory = info::available_memory_bytes() < MEMORY_LEAST_BYTES;
-    let short_storage = info::free_storage_permille(&context.config) < STORAGE_LEAST_PERMILLE;
+    let memory_pressure = info::available_memory_bytes() < MIN_AVAILABLE_MEMORY_BYTES;
+    let disk_pressure = info::free_storage_permille(&context.config) < MIN_FREE_STORAGE_PERMILLE;
     let ready = observed.not_ready.is_none() && !observed.runtime_version.is_empty();
     let why = observed.not_ready.clone().unwrap_or_else(|| {
         if ready { "kubelet is posting ready status".into() } else { "container runtime status check may not have completed yet".into() }
     });
-    let made = [
+    let desired = [
         (
             "MemoryPressure",
-            short_memory,
-            if short_memory { "KubeletHasInsufficientMemory" } else { "KubeletHasSufficientMemory" },
-            format!("kubelet has {} memory available", if short_memory { "insufficient" } else { "sufficient" }),
+            memory_pressure,
+            if memory_pressure { "KubeletHasInsufficientMemory" } else { "KubeletHasSufficientMemory" },
+            format!("kubelet has {} memory available", if memory_pressure { "insufficient" } else { "sufficient" }),
         ),
         (
             "DiskPressure",
-            short_storage,
-            if short_storage { "KubeletHasDiskPressure" } else { "KubeletHasNoDiskPressure" },
-            format!("kubelet has {}disk pressure", if short_storage { "" } else { "no " }),
+            disk_pressure,
+            if disk_pressure { "KubeletHasDiskPressure" } else { "KubeletHasNoDiskPressure" },
+            format!("kubelet has {}disk pressure", if disk_pressure { "" } else { "no " }),
         ),
         ("PIDPressure", false, "KubeletHasSufficientPID", "kubelet has sufficient PID available".to_owned()),
         ("Ready", ready, if ready { "KubeletReady" } else { "KubeletNotReady" }, why),
     ];
-    made.into_iter()
+    desired
+        .into_iter()
         .map(|(kind, holds, reason, message)| {
             let status = if holds { "True" } else { "False" };
             let before = old
@@ -116,14 +117,14 @@ fn conditions(context: &Context, observed: &Observed, now: Timestamp, old: Optio
         .collect()
 }
 
-/// Whether a Node still says what was `made` of it: the controller calls its conditions unknown while it is not heard.
-pub fn has_conditions(status: Option<&NodeStatus>, made: &Value) -> bool {
-    let there = status.and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    let is_there = |own: &Value| there.iter().any(|one| own["type"] == *one.type_ && own["status"] == *one.status);
-    made["conditions"].as_array().into_iter().flatten().all(is_there)
+/// Whether the Node still has the conditions in `desired`. The node lifecycle controller sets them to Unknown when heartbeats are missed.
+pub fn has_conditions(status: Option<&NodeStatus>, desired: &Value) -> bool {
+    let current = status.and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let is_current = |own: &Value| current.iter().any(|one| own["type"] == *one.type_ && own["status"] == *one.status);
+    desired["conditions"].as_array().into_iter().flatten().all(is_current)
 }
 
-/// The status without its times: what has to differ for it to be written again.
+/// The status without its timestamps, to decide whether it has changed.
 pub fn without_times(status: &Value) -> Value {
     let mut status = status.clone();
     for condition in status["conditions"].as_array_mut().into_iter().flatten() {

@@ -77,7 +77,7 @@ fn has_huge_pages(resources: Option<&ResourceRequirements>) -> bool {
 /// Checks a new pod. `handler` is that of its RuntimeClass, if it names one that exists.
 pub fn check_pod(pod: &Pod, handler: Option<&str>, node: &NodeFeatures) -> Result<(), Waiting> {
     let Some(pod_spec) = &pod.spec else { return Ok(()) };
-    // PodSecurity asks less of a pod for another OS, since no kubelet on Linux runs it.
+    // PodSecurity skips checks for a pod of another OS, on the assumption that no Linux kubelet runs it.
     let is_linux = pod_spec.os.as_ref().is_none_or(|os| os.name == "linux");
     require(is_linux, "PodOSNotSupported", "Failed to admit pod as the OS field doesn't match node OS")?;
     unsupported(pod_spec.host_users == Some(false), "spec.hostUsers: false")?;

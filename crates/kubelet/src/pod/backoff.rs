@@ -1,39 +1,40 @@
-//! Doubling delays, told the time by the caller.
+//! The back-off for container restarts and image pulls. The caller supplies the time.
 
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
+use tricorn_net::Backoff;
 
-/// First delay of restarts and pulls.
-pub const FIRST: Duration = Duration::from_secs(10);
-/// Longest delay.
-pub const MOST: Duration = Duration::from_secs(300);
+const DELAYS: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(300));
+/// The back-off starts over after this long without an attempt.
+const RESET_AFTER: Duration = Duration::from_secs(600);
 
-/// How long to wait before the next attempt.
+/// The back-off of one container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Backoff {
-    /// The delay after the latest attempt.
-    pub delay: Duration,
-    /// When the delay was last set.
+pub struct BackoffEntry {
+    doublings: u32,
+    /// The time of the latest attempt.
     pub updated: Timestamp,
 }
 
-impl Backoff {
-    /// The delay that follows an attempt made at `now`, given what came before. A long quiet time starts over.
+impl BackoffEntry {
+    /// The entry after an attempt at `now`.
     pub fn next(previous: Option<Self>, now: Timestamp) -> Self {
-        let delay = match previous {
-            Some(previous) if since(previous.updated, now) <= MOST * 2 => (previous.delay * 2).min(MOST),
-            _ => FIRST,
-        };
-        Self { delay, updated: now }
+        let recent = previous.filter(|previous| since(previous.updated, now) <= RESET_AFTER);
+        Self { doublings: recent.map_or(0, |previous| previous.doublings.saturating_add(1)), updated: now }
     }
 
-    /// Whether an event at `event` still keeps one waiting at `now`; until when.
+    /// The delay before the next attempt.
+    pub fn delay(self) -> Duration {
+        DELAYS.delay(self.doublings)
+    }
+
+    /// When the back-off after a failure at `event` ends. `None` if it has ended by `now`.
     pub fn until(self, event: Timestamp, now: Timestamp) -> Option<Timestamp> {
-        if since(self.updated, now) > MOST * 2 {
+        if since(self.updated, now) > RESET_AFTER {
             return None;
         }
-        let end = event.checked_add(self.delay).ok()?;
+        let end = event.checked_add(self.delay()).ok()?;
         (now < end).then_some(end)
     }
 }
@@ -62,13 +63,13 @@ mod tests {
         let mut backoff = None;
         let mut delays = Vec::new();
         for _ in 0..7 {
-            let next = Backoff::next(backoff, now);
-            delays.push(go_duration(next.delay));
+            let next = BackoffEntry::next(backoff, now);
+            delays.push(go_duration(next.delay()));
             backoff = Some(next);
-            now += next.delay;
+            now += next.delay();
         }
         assert_eq!(delays, ["10s", "20s", "40s", "1m20s", "2m40s", "5m0s", "5m0s"]);
         now += Duration::from_secs(601);
-        assert_eq!(Backoff::next(backoff, now).delay, FIRST);
+        assert_eq!(BackoffEntry::next(backoff, now).delay(), Duration::from_secs(10));
     }
 }

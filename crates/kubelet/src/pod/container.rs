@@ -1,5 +1,5 @@
-//! What the runtime is asked for: configurations of sandboxes and containers, made from the pod. Pure but for the
-//! pod's own directory, in which the hosts file and termination messages lie and parts of volumes are mounted.
+//! Builds the CRI configurations of a pod's sandbox and containers. Its only side effects are in the pod's own directories: the hosts file,
+//! termination message files, subPath mounts and log directories.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::Read;
@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use tricorn_proto::cri;
 
-use super::spec::{self, Member};
-use super::{dns, env, labels, resources, security};
+use super::spec::{self, PodContainer};
+use super::{dns, env, labels, resources, security, termination_message};
 use crate::config::KubeletConfig;
 use crate::error::{Error, Result};
-use crate::room::Room;
+use crate::size_limit::SizeLimit;
 use crate::volumes::{self, MountedVolumes};
 
 fn pod_labels(pod: &Pod) -> HashMap<String, String> {
@@ -23,7 +23,7 @@ fn pod_labels(pod: &Pod) -> HashMap<String, String> {
     ])
 }
 
-/// The sandbox of a pod, without its DNS configuration, which only its creation needs.
+/// The CRI configuration of a pod's sandbox, without the DNS configuration, which only its creation needs.
 pub fn sandbox_config(config: &KubeletConfig, pod: &Pod, attempt: u32) -> Result<cri::PodSandboxConfig> {
     let mut labels = pod_labels(pod);
     for (key, value) in pod.metadata.labels.iter().flatten() {
@@ -31,7 +31,7 @@ pub fn sandbox_config(config: &KubeletConfig, pod: &Pod, attempt: u32) -> Result
     }
     let mut port_mappings = Vec::new();
     if !spec::host_network(pod) {
-        for port in spec::members(pod).iter().flat_map(|member| member.container.ports.iter().flatten()) {
+        for port in spec::all_containers(pod).iter().flat_map(|pod_container| pod_container.container.ports.iter().flatten()) {
             if let Some(host_port) = port.host_port.filter(|port| *port > 0) {
                 port_mappings.push(cri::PortMapping {
                     protocol: match port.protocol.as_deref() {
@@ -68,15 +68,15 @@ pub fn sandbox_config(config: &KubeletConfig, pod: &Pod, attempt: u32) -> Result
     })
 }
 
-/// What a container's configuration is made from.
-pub struct Ingredients<'a> {
+/// The inputs of [`container_config`].
+pub struct ContainerInputs<'a> {
     /// The node's configuration.
     pub config: &'a KubeletConfig,
     /// The pod.
     pub pod: &'a Pod,
-    /// The container and its place.
-    pub member: &'a Member,
-    /// How many of its name were before it.
+    /// The container and its role.
+    pub pod_container: &'a PodContainer,
+    /// The restart count.
     pub attempt: u32,
     /// Its image.
     pub image: &'a cri::Image,
@@ -86,7 +86,7 @@ pub struct Ingredients<'a> {
     pub volumes: &'a MountedVolumes,
     /// The pod's addresses.
     pub addresses: &'a [String],
-    /// The container whose processes an ephemeral container sees.
+    /// The ID of the container whose PID namespace an ephemeral container joins.
     pub target: Option<String>,
     /// Whether the node can apply AppArmor profiles.
     pub apparmor: bool,
@@ -94,83 +94,79 @@ pub struct Ingredients<'a> {
     pub node_memory_bytes: i64,
 }
 
-/// Where a container's termination message lies on the host.
-pub fn termination_file(config: &KubeletConfig, uid: &str, container: &str, attempt: u32) -> PathBuf {
-    config.pod_dir(uid).join("containers").join(container).join(attempt.to_string())
-}
-
-/// The container's configuration; makes the files it mounts from the pod's directory.
-pub fn container_config(parts: &Ingredients<'_>) -> Result<cri::ContainerConfig> {
-    let container = &parts.member.container;
-    let known: BTreeMap<String, String> = parts.environment.iter().cloned().collect();
-    let mut room = Room::COMMAND;
+/// Builds the container's CRI configuration, and creates the files that it mounts from the pod's directory.
+pub fn container_config(inputs: &ContainerInputs<'_>) -> Result<cri::ContainerConfig> {
+    let container = &inputs.pod_container.container;
+    let known: BTreeMap<String, String> = inputs.environment.iter().cloned().collect();
+    let mut size_limit = SizeLimit::COMMAND;
     let mut expand = |list: &Option<Vec<String>>| {
-        list.iter().flatten().map(|text| env::expand(text, &known, &mut room).map_err(Error::Invalid)).collect::<Result<Vec<_>>>()
+        list.iter().flatten().map(|text| env::expand(text, &known, &mut size_limit).map_err(Error::Invalid)).collect::<Result<Vec<_>>>()
     };
-    let mut labels = pod_labels(parts.pod);
+    let mut labels = pod_labels(inputs.pod);
     labels.insert(labels::CONTAINER_NAME.into(), container.name.clone());
-    let log_path = format!("{}/{}.log", container.name, parts.attempt);
-    let log_dir = config_log_dir(parts).join(&container.name);
+    let log_path = format!("{}/{}.log", container.name, inputs.attempt);
+    let log_dir = config_log_dir(inputs).join(&container.name);
     std::fs::create_dir_all(&log_dir).map_err(Error::io("create", &log_dir))?;
     Ok(cri::ContainerConfig {
-        metadata: Some(cri::ContainerMetadata { name: container.name.clone(), attempt: parts.attempt }),
-        image: Some(cri::ImageSpec { image: parts.image.id.clone(), ..Default::default() }),
+        metadata: Some(cri::ContainerMetadata { name: container.name.clone(), attempt: inputs.attempt }),
+        image: Some(cri::ImageSpec { image: inputs.image.id.clone(), ..Default::default() }),
         command: expand(&container.command)?,
         args: expand(&container.args)?,
         working_dir: container.working_dir.clone().unwrap_or_default(),
-        envs: parts.environment.iter().map(|(key, value)| cri::KeyValue { key: key.clone(), value: value.clone() }).collect(),
-        mounts: mounts(parts, &known)?,
-        devices: volumes::container::devices(container, parts.volumes)?,
+        envs: inputs.environment.iter().map(|(key, value)| cri::KeyValue { key: key.clone(), value: value.clone() }).collect(),
+        mounts: mounts(inputs, &known)?,
+        devices: volumes::container::devices(container, inputs.volumes)?,
         labels,
-        annotations: annotations(parts),
+        annotations: annotations(inputs),
         log_path,
         stdin: container.stdin == Some(true),
         stdin_once: container.stdin_once == Some(true),
         tty: container.tty == Some(true),
         linux: Some(cri::LinuxContainerConfig {
-            resources: Some(resources::container_resources(parts.pod, container, parts.node_memory_bytes)),
+            resources: Some(resources::container_resources(inputs.pod, container, inputs.node_memory_bytes)),
             security_context: Some(cri::LinuxContainerSecurityContext {
                 // Only a pod from before kubelet admission can have a profile on a node without AppArmor.
-                apparmor: security::apparmor(parts.pod, container).filter(|_| parts.apparmor),
-                ..security::container(parts.pod, parts.member, parts.image, parts.target.clone(), &parts.config.seccomp_dir())?
+                apparmor: security::apparmor(inputs.pod, container).filter(|_| inputs.apparmor),
+                ..security::container(inputs.pod, inputs.pod_container, inputs.image, inputs.target.clone(), &inputs.config.seccomp_dir())?
             }),
         }),
         ..Default::default()
     })
 }
 
-fn config_log_dir(parts: &Ingredients<'_>) -> PathBuf {
-    parts.config.pod_log_dir(spec::namespace(parts.pod), spec::name(parts.pod), spec::uid(parts.pod))
+fn config_log_dir(inputs: &ContainerInputs<'_>) -> PathBuf {
+    inputs.config.pod_log_dir(spec::namespace(inputs.pod), spec::name(inputs.pod), spec::uid(inputs.pod))
 }
 
 fn termination_path(container: &Container) -> &str {
     container.termination_message_path.as_deref().unwrap_or("/dev/termination-log")
 }
 
-fn annotations(parts: &Ingredients<'_>) -> HashMap<String, String> {
-    let container = &parts.member.container;
-    let grace = parts.pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(30);
+fn annotations(inputs: &ContainerInputs<'_>) -> HashMap<String, String> {
+    let container = &inputs.pod_container.container;
+    let grace = inputs.pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(30);
     HashMap::from([
         (labels::CONTAINER_HASH.to_owned(), spec::container_hash(container)),
-        (labels::RESTART_COUNT.to_owned(), parts.attempt.to_string()),
+        (labels::RESTART_COUNT.to_owned(), inputs.attempt.to_string()),
         (labels::TERMINATION_PATH.to_owned(), termination_path(container).to_owned()),
         (labels::TERMINATION_POLICY.to_owned(), container.termination_message_policy.clone().unwrap_or_else(|| "File".into())),
         (labels::GRACE_PERIOD.to_owned(), grace.to_string()),
     ])
 }
 
-fn mounts(parts: &Ingredients<'_>, known: &BTreeMap<String, String>) -> Result<Vec<cri::Mount>> {
-    let container = &parts.member.container;
-    let pod_dir = parts.config.pod_dir(spec::uid(parts.pod));
-    let mut mounts = volumes::container::mounts(container, parts.volumes, known, &pod_dir)?;
-    let taken = |path: &str, mounts: &[cri::Mount]| mounts.iter().any(|mount| mount.container_path == path);
-    if !taken("/etc/hosts", &mounts) {
+fn mounts(inputs: &ContainerInputs<'_>, known: &BTreeMap<String, String>) -> Result<Vec<cri::Mount>> {
+    let container = &inputs.pod_container.container;
+    let pod_dir = inputs.config.pod_dir(spec::uid(inputs.pod));
+    let mut mounts = volumes::container::mounts(container, inputs.volumes, known, &pod_dir)?;
+    let is_mounted = |path: &str, mounts: &[cri::Mount]| mounts.iter().any(|mount| mount.container_path == path);
+    if !is_mounted("/etc/hosts", &mounts) {
         let file = pod_dir.join("etc-hosts");
-        let text = dns::hosts(parts.config, parts.pod, parts.addresses, || std::fs::read_to_string("/etc/hosts").unwrap_or_default());
-        // Containers that run have this very file, and would see it empty. They can write to it, too, and make it of any size.
-        let mut there = Vec::new();
-        let read = std::fs::File::open(&file).and_then(|file| file.take(text.len() as u64 + 1).read_to_end(&mut there));
-        if read.is_err() || there != text.as_bytes() {
+        let text = dns::hosts(inputs.config, inputs.pod, inputs.addresses, || std::fs::read_to_string("/etc/hosts").unwrap_or_default());
+        // Running containers have this file mounted, and would briefly see it empty if it were rewritten. They can also write to it, so the
+        // read is bounded.
+        let mut current = Vec::new();
+        let read = std::fs::File::open(&file).and_then(|file| file.take(text.len() as u64 + 1).read_to_end(&mut current));
+        if read.is_err() || current != text.as_bytes() {
             std::fs::write(&file, text).map_err(Error::io("write", &file))?;
             // Whatever the agent's umask, a container's user must be able to read it.
             crate::volumes::set_mode(&file, 0o644).map_err(Error::io("set mode of", &file))?;
@@ -178,8 +174,8 @@ fn mounts(parts: &Ingredients<'_>, known: &BTreeMap<String, String>) -> Result<V
         mounts.push(plain_mount("/etc/hosts", &file));
     }
     let termination = termination_path(container);
-    if !termination.is_empty() && !taken(termination, &mounts) {
-        let file = termination_file(parts.config, spec::uid(parts.pod), &container.name, parts.attempt);
+    if !termination.is_empty() && !is_mounted(termination, &mounts) {
+        let file = termination_message::host_path(inputs.config, spec::uid(inputs.pod), &container.name, inputs.attempt);
         if let Some(directory) = file.parent() {
             std::fs::create_dir_all(directory).map_err(Error::io("create", directory))?;
         }

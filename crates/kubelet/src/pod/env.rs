@@ -1,5 +1,5 @@
-//! A container's environment: literal values, references to other objects and to the pod itself, expansion of
-//! `$(NAME)`, and the variables that tell of Services. Pure: objects that are referred to are looked up by the caller.
+//! A container's environment: literal values, references to ConfigMaps, Secrets and the pod's own fields, `$(NAME)` expansion, and Service
+//! variables. Pure: the caller fetches the referenced objects.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,9 @@ use k8s_openapi::api::core::v1::{Container, EnvVar, Pod, Service};
 
 use super::resources;
 use super::spec;
-use crate::room::Room;
+use crate::size_limit::SizeLimit;
 
-/// Objects that an environment refers to: data of ConfigMaps and Secrets by name, as text. None stands for one that
-/// does not exist.
+/// The data of the ConfigMaps and Secrets that an environment refers to. `None` stands for an object that does not exist.
 #[derive(Debug, Default, Clone)]
 pub struct Sources {
     /// ConfigMaps by name.
@@ -19,14 +18,14 @@ pub struct Sources {
     pub secrets: BTreeMap<String, Option<BTreeMap<String, String>>>,
 }
 
-/// Facts about the node and the pod that fields may name.
+/// The downward API's values that are not in the pod object.
 #[derive(Debug, Default, Clone)]
-pub struct Facts {
+pub struct DownwardValues {
     /// The pod's addresses.
     pub pod_ips: Vec<String>,
     /// The node's address.
     pub host_ip: String,
-    /// Allocatable processors, thousandths.
+    /// Allocatable CPU in millicores.
     pub node_milli_cpu: i64,
     /// Allocatable memory, bytes.
     pub node_memory_bytes: i64,
@@ -49,19 +48,19 @@ pub fn references(container: &Container) -> (Vec<String>, Vec<String>) {
     (config_maps, secrets)
 }
 
-/// Makes the environment, or says why it cannot be made (CreateContainerConfigError).
+/// Builds the environment. An error is the message of a CreateContainerConfigError.
 pub fn environment(
     pod: &Pod,
     container: &Container,
     sources: &Sources,
-    facts: &Facts,
+    downward_values: &DownwardValues,
     services: &[(String, String)],
 ) -> Result<Vec<(String, String)>, String> {
     let mut known: BTreeMap<String, String> = BTreeMap::new();
     let mut order: Vec<String> = Vec::new();
-    let mut room = Room::ENVIRONMENT;
+    let mut size_limit = SizeLimit::ENVIRONMENT;
     let mut set = |known: &mut BTreeMap<String, String>, name: String, value: String| {
-        room.take(name.len() + value.len())?;
+        size_limit.take(name.len() + value.len())?;
         if known.insert(name.clone(), value).is_none() {
             order.push(name);
         }
@@ -86,7 +85,7 @@ pub fn environment(
         }
     }
     for variable in container.env.iter().flatten() {
-        if let Some(value) = value(pod, container, variable, &known, sources, facts)? {
+        if let Some(value) = value(pod, container, variable, &known, sources, downward_values)? {
             set(&mut known, variable.name.clone(), value)?;
         }
     }
@@ -99,21 +98,23 @@ fn value(
     variable: &EnvVar,
     known: &BTreeMap<String, String>,
     sources: &Sources,
-    facts: &Facts,
+    downward_values: &DownwardValues,
 ) -> Result<Option<String>, String> {
     let Some(from) = &variable.value_from else {
-        return expand(variable.value.as_deref().unwrap_or_default(), known, &mut { Room::ENVIRONMENT }).map(Some);
+        return expand(variable.value.as_deref().unwrap_or_default(), known, &mut { SizeLimit::ENVIRONMENT }).map(Some);
     };
     if let Some(reference) = &from.field_ref {
-        return field(pod, &reference.field_path, facts).map(Some);
+        return field(pod, &reference.field_path, downward_values).map(Some);
     }
     if let Some(reference) = &from.resource_field_ref {
         let target = match &reference.container_name {
-            Some(name) => spec::members(pod).into_iter().map(|member| member.container).find(|other| other.name == *name),
+            Some(name) => {
+                spec::all_containers(pod).into_iter().map(|pod_container| pod_container.container).find(|other| other.name == *name)
+            }
             None => Some(container.clone()),
         };
         let target = target.ok_or_else(|| "container not found".to_owned())?;
-        return resource(&target, &reference.resource, reference.divisor.as_ref().map(resources::milli), facts).map(Some);
+        return resource(&target, &reference.resource, reference.divisor.as_ref().map(resources::milli), downward_values).map(Some);
     }
     let (kind, name, key, optional, data) = if let Some(reference) = &from.config_map_key_ref {
         ("configmap", &reference.name, &reference.key, reference.optional, sources.config_maps.get(&reference.name))
@@ -134,8 +135,8 @@ fn value(
     }
 }
 
-/// A field of the pod, by the paths that the downward API knows.
-pub fn field(pod: &Pod, path: &str, facts: &Facts) -> Result<String, String> {
+/// The value of a downward API `fieldPath`.
+pub fn field(pod: &Pod, path: &str, downward_values: &DownwardValues) -> Result<String, String> {
     let lines = |map: &Option<BTreeMap<String, String>>| {
         map.iter().flatten().map(|(key, value)| format!("{key}={}", serde_json::Value::from(value.as_str()))).collect::<Vec<_>>().join("\n")
     };
@@ -152,9 +153,9 @@ pub fn field(pod: &Pod, path: &str, facts: &Facts) -> Result<String, String> {
         "metadata.annotations" => lines(&metadata.annotations),
         "spec.nodeName" => pod_spec.and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
         "spec.serviceAccountName" => pod_spec.and_then(|spec| spec.service_account_name.clone()).unwrap_or_default(),
-        "status.hostIP" | "status.hostIPs" => facts.host_ip.clone(),
-        "status.podIP" => facts.pod_ips.first().cloned().unwrap_or_default(),
-        "status.podIPs" => facts.pod_ips.join(","),
+        "status.hostIP" | "status.hostIPs" => downward_values.host_ip.clone(),
+        "status.podIP" => downward_values.pod_ips.first().cloned().unwrap_or_default(),
+        "status.podIPs" => downward_values.pod_ips.join(","),
         _ => {
             if let Some(key) = path.strip_prefix("metadata.labels[") {
                 entry(&metadata.labels, key)
@@ -167,13 +168,13 @@ pub fn field(pod: &Pod, path: &str, facts: &Facts) -> Result<String, String> {
     })
 }
 
-/// A container's request or limit in units of the divisor (thousandths; none is 1).
-pub fn resource(container: &Container, path: &str, divisor_milli: Option<i64>, facts: &Facts) -> Result<String, String> {
+/// A container's request or limit, divided by the divisor and rounded up. The divisor is in thousandths, and defaults to one unit.
+pub fn resource(container: &Container, path: &str, divisor_milli: Option<i64>, downward_values: &DownwardValues) -> Result<String, String> {
     let (kind, name) = path.split_once('.').ok_or_else(|| format!("unsupported container resource: {path}"))?;
     let default = match name {
-        "cpu" => facts.node_milli_cpu,
-        "memory" => facts.node_memory_bytes.saturating_mul(1000),
-        "ephemeral-storage" => facts.node_storage_bytes.saturating_mul(1000),
+        "cpu" => downward_values.node_milli_cpu,
+        "memory" => downward_values.node_memory_bytes.saturating_mul(1000),
+        "ephemeral-storage" => downward_values.node_storage_bytes.saturating_mul(1000),
         _ => 0,
     };
     let value = match kind {
@@ -185,8 +186,8 @@ pub fn resource(container: &Container, path: &str, divisor_milli: Option<i64>, f
     Ok((value / divisor + i64::from(value % divisor > 0)).to_string())
 }
 
-/// Replaces `$(NAME)` by known values; `$$` is a dollar sign; unknown names stay as they are. What is put in takes from `room`.
-pub fn expand(text: &str, known: &BTreeMap<String, String>, room: &mut Room) -> Result<String, String> {
+/// Replaces `$(NAME)` by its value and `$$` by `$`. Unknown names are left as they are. The inserted values count against `size_limit`.
+pub fn expand(text: &str, known: &BTreeMap<String, String>, size_limit: &mut SizeLimit) -> Result<String, String> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find('$') {
@@ -197,7 +198,7 @@ pub fn expand(text: &str, known: &BTreeMap<String, String>, room: &mut Room) -> 
             rest = after;
         } else if let Some((name, after)) = rest.strip_prefix('(').and_then(|inner| inner.split_once(')')) {
             match known.get(name) {
-                Some(value) => room.take(value.len()).map(|()| out.push_str(value))?,
+                Some(value) => size_limit.take(value.len()).map(|()| out.push_str(value))?,
                 None => {
                     out.push_str("$(");
                     out.push_str(name);
@@ -213,18 +214,17 @@ pub fn expand(text: &str, known: &BTreeMap<String, String>, room: &mut Room) -> 
     Ok(out)
 }
 
-/// The variables that tell of Services: those of the pod's namespace when it wants links, `kubernetes` of the default
-/// namespace always.
+/// The Service environment variables: always those of `default/kubernetes`, and with `links` those of the Services in the pod's namespace.
 pub fn service_variables<'a>(services: impl Iterator<Item = &'a Service>, namespace: &str, links: bool) -> Vec<(String, String)> {
     let mut variables = BTreeMap::new();
     let mut chosen: Vec<&Service> = services
         .filter(|service| {
             let own = service.metadata.namespace.as_deref().unwrap_or_default();
-            let master = own == "default" && service.metadata.name.as_deref() == Some("kubernetes");
-            master || (links && own == namespace)
+            let is_api_server = own == "default" && service.metadata.name.as_deref() == Some("kubernetes");
+            is_api_server || (links && own == namespace)
         })
         .collect();
-    // The namespace's own service wins over the master's of the same name.
+    // A Service called `kubernetes` in the pod's namespace overrides the one in `default`.
     chosen.sort_by_key(|service| service.metadata.namespace.as_deref() == Some(namespace));
     for service in chosen {
         let Some(spec) = &service.spec else { continue };
@@ -261,19 +261,19 @@ mod tests {
     fn references_expand_and_doubled_dollars_do_not() {
         let known = BTreeMap::from([("A".to_owned(), "1".to_owned())]);
         for (text, expanded) in [("$(A)-$(B)", "1-$(B)"), ("$$(A)", "$(A)"), ("a$", "a$"), ("$(A", "$(A"), ("x$(A)$(A)", "x11")] {
-            assert_eq!(expand(text, &known, &mut { Room::COMMAND }).as_deref(), Ok(expanded));
+            assert_eq!(expand(text, &known, &mut { SizeLimit::COMMAND }).as_deref(), Ok(expanded));
         }
     }
 
     #[test]
-    fn an_environment_that_doubles_or_repeats_itself_comes_to_an_end() {
+    fn an_environment_that_doubles_or_repeats_a_value_hits_the_size_limit() {
         let variable = |n: usize, value: String| EnvVar { name: format!("A{n}"), value: Some(value), ..Default::default() };
         let doubling = (1..28).map(|n| variable(n, format!("$(A{})", n - 1).repeat(2)));
         let repeating = (1..1000).map(|n| variable(n, "$(A0)".into()));
         for (first, rest) in [(1, doubling.collect::<Vec<_>>()), (100_000, repeating.collect())] {
             let container = Container { env: Some([vec![variable(0, "x".repeat(first))], rest].concat()), ..Default::default() };
-            let made = environment(&Pod::default(), &container, &Sources::default(), &Facts::default(), &[]);
-            assert_eq!(made.err().as_deref(), Some("the environment comes to more than 6 MiB"));
+            let made = environment(&Pod::default(), &container, &Sources::default(), &DownwardValues::default(), &[]);
+            assert_eq!(made.err().as_deref(), Some("the environment exceeds the limit of 6 MiB"));
         }
     }
 }

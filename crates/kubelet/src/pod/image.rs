@@ -7,8 +7,8 @@ use k8s_openapi::jiff::Timestamp;
 use tricorn_client::EventKind::{Normal, Warning};
 use tricorn_proto::cri::Image;
 
-use super::backoff::Backoff;
-use super::observed::{Failure, Memory, Waiting};
+use super::backoff::BackoffEntry;
+use super::observed::{Failure, SyncState, Waiting};
 use super::spec;
 use crate::context::Context;
 use crate::images::credentials::Keyring;
@@ -27,7 +27,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone)]
 pub struct FailedPull {
     image: Option<String>,
-    backoff: Backoff,
+    backoff: BackoffEntry,
     error: String,
 }
 
@@ -110,13 +110,13 @@ async fn keyring(context: &Context, pod: &Pod) -> Keyring {
 }
 
 /// Records why [`ensure`] failed, and when to call it again.
-pub fn remember_failure(memory: &mut Memory, container: &Container, waiting: Waiting, now: Timestamp) {
-    let previous = memory.pulls.get(&container.name).filter(|failed| failed.image == container.image);
+pub fn record_failure(sync_state: &mut SyncState, container: &Container, waiting: Waiting, now: Timestamp) {
+    let previous = sync_state.pulls.get(&container.name).filter(|failed| failed.image == container.image);
     let after = |delay: Duration| now.checked_add(delay).unwrap_or(now);
     let retry_at = match waiting.reason.as_str() {
         ERR_IMAGE_PULL => {
-            let backoff = Backoff::next(previous.map(|failed| failed.backoff), now);
-            memory
+            let backoff = BackoffEntry::next(previous.map(|failed| failed.backoff), now);
+            sync_state
                 .pulls
                 .insert(container.name.clone(), FailedPull { image: container.image.clone(), backoff, error: waiting.message.clone() });
             after(ERROR_SHOWN)
@@ -124,7 +124,7 @@ pub fn remember_failure(memory: &mut Memory, container: &Container, waiting: Wai
         IMAGE_PULL_BACK_OFF => previous.and_then(|failed| failed.blocks_until(container, now)).unwrap_or(now).min(after(RECHECK_INTERVAL)),
         _ => after(RECHECK_INTERVAL),
     };
-    memory.failures.insert(container.name.clone(), Failure { waiting, retry_at });
+    sync_state.failures.insert(container.name.clone(), Failure { waiting, retry_at });
 }
 
 #[cfg(test)]
@@ -135,13 +135,13 @@ mod tests {
     fn the_back_off_doubles_and_ends_when_the_image_is_changed() {
         let container = |image: &str| Container { name: "c".into(), image: Some(image.into()), ..Container::default() };
         let waiting = |reason: &str| Waiting { reason: reason.into(), message: String::new() };
-        let (mut memory, mut now, mut delays) = (Memory::default(), Timestamp::UNIX_EPOCH, Vec::new());
+        let (mut sync_state, mut now, mut delays) = (SyncState::default(), Timestamp::UNIX_EPOCH, Vec::new());
         for _ in 0..4 {
-            remember_failure(&mut memory, &container("typo"), waiting(ERR_IMAGE_PULL), now);
-            assert_eq!(memory.pulls["c"].blocks_until(&container("fixed"), now), None);
-            remember_failure(&mut memory, &container("typo"), waiting(IMAGE_PULL_BACK_OFF), now);
-            assert_eq!(memory.failures["c"].retry_at, now + RECHECK_INTERVAL);
-            let until = memory.pulls["c"].blocks_until(&container("typo"), now).unwrap();
+            record_failure(&mut sync_state, &container("typo"), waiting(ERR_IMAGE_PULL), now);
+            assert_eq!(sync_state.pulls["c"].blocks_until(&container("fixed"), now), None);
+            record_failure(&mut sync_state, &container("typo"), waiting(IMAGE_PULL_BACK_OFF), now);
+            assert_eq!(sync_state.failures["c"].retry_at, now + RECHECK_INTERVAL);
+            let until = sync_state.pulls["c"].blocks_until(&container("typo"), now).unwrap();
             delays.push(until.duration_since(now).as_secs());
             now = until;
         }

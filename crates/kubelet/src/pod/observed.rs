@@ -1,4 +1,4 @@
-//! What the runtime says about one pod, in a form that plans and statuses are made from.
+//! The inputs of a pod's plan and status: its state in the runtime, and the state that its worker keeps between syncs.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,9 +11,9 @@ use k8s_openapi::jiff::Timestamp;
 pub struct Sandbox {
     /// The runtime's id.
     pub id: String,
-    /// Which sandbox of the pod it is, from 0.
+    /// Its number among the pod's sandboxes, from 0.
     pub attempt: u32,
-    /// Whether it is up.
+    /// Whether the runtime reports it as ready.
     pub ready: bool,
     /// When it was created.
     pub created: Timestamp,
@@ -21,17 +21,17 @@ pub struct Sandbox {
     pub addresses: Vec<String>,
 }
 
-/// Where a container is in its life.
+/// The state of a container instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum State {
     /// Created, not started.
     Created,
-    /// Running since.
+    /// Running.
     Running {
         /// When it started.
         started: Timestamp,
     },
-    /// Over.
+    /// Exited.
     Exited {
         /// When it started; the epoch when it never did.
         started: Timestamp,
@@ -41,29 +41,29 @@ pub enum State {
         code: i32,
         /// The runtime's reason: Completed, Error, OOMKilled, StartError.
         reason: String,
-        /// The runtime's or the container's own message.
+        /// The termination message.
         message: String,
     },
-    /// The runtime lost it.
+    /// The runtime does not know whether it runs.
     Unknown,
 }
 
-/// A container.
+/// One instance of a container. Each restart creates a new one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Instance {
+pub struct ContainerInstance {
     /// The runtime's id.
     pub id: String,
     /// Name in the pod's specification.
     pub name: String,
     /// The sandbox it is in.
     pub sandbox: String,
-    /// How many of its name were before it.
+    /// The restart count.
     pub attempt: u32,
     /// When it was created.
     pub created: Timestamp,
-    /// Where it is in its life.
+    /// Its state.
     pub state: State,
-    /// The image by the name it was asked for.
+    /// The image's name.
     pub image: String,
     /// The image by its digest or id.
     pub image_ref: String,
@@ -73,7 +73,7 @@ pub struct Instance {
     pub log_path: String,
 }
 
-impl Instance {
+impl ContainerInstance {
     /// Whether it runs.
     pub fn running(&self) -> bool {
         matches!(self.state, State::Running { .. })
@@ -93,13 +93,13 @@ impl Instance {
     }
 }
 
-/// Everything the runtime has of one pod.
+/// A pod's sandboxes and containers in the runtime.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Observed {
     /// Newest first.
     pub sandboxes: Vec<Sandbox>,
     /// Newest first.
-    pub containers: Vec<Instance>,
+    pub containers: Vec<ContainerInstance>,
 }
 
 impl Observed {
@@ -109,17 +109,17 @@ impl Observed {
     }
 
     /// The newest container of a name.
-    pub fn latest(&self, name: &str) -> Option<&Instance> {
+    pub fn latest(&self, name: &str) -> Option<&ContainerInstance> {
         self.containers.iter().find(|container| container.name == name)
     }
 
     /// The newest container of a name in a sandbox.
-    pub fn latest_in(&self, name: &str, sandbox: &str) -> Option<&Instance> {
+    pub fn latest_in(&self, name: &str, sandbox: &str) -> Option<&ContainerInstance> {
         self.containers.iter().find(|container| container.name == name && container.sandbox == sandbox)
     }
 
     /// The container of this name before the newest.
-    pub fn previous(&self, name: &str) -> Option<&Instance> {
+    pub fn previous(&self, name: &str) -> Option<&ContainerInstance> {
         self.containers.iter().filter(|container| container.name == name).nth(1)
     }
 
@@ -128,71 +128,71 @@ impl Observed {
         self.sandbox().filter(|sandbox| sandbox.ready).map(|sandbox| sandbox.addresses.as_slice()).unwrap_or_default()
     }
 
-    /// Puts the newest first, whatever the clock has done between two attempts.
+    /// Sorts newest first. The attempt decides, since the clock may have jumped between two attempts.
     pub fn sort(&mut self) {
         self.sandboxes.sort_by_key(|one| Reverse((one.attempt, one.created)));
         self.containers.sort_by_key(|one| Reverse((one.attempt, one.created)));
     }
 }
 
-/// What a probe has come to.
+/// The results of a container's probes. Each is `None` until a threshold is reached.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProbeResults {
-    /// Startup: none until decided.
+    /// The startup probe.
     pub startup: Option<bool>,
-    /// Readiness: none until decided.
+    /// The readiness probe.
     pub readiness: Option<bool>,
-    /// Liveness: none until decided.
+    /// The liveness probe.
     pub liveness: Option<bool>,
 }
 
-/// Why something waits: as status shows it.
+/// A reason and a message, as a status shows them for a waiting container or a failed pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Waiting {
     /// Upstream's reason, such as ErrImagePull.
     pub reason: String,
-    /// The whole story.
+    /// The details.
     pub message: String,
 }
 
-/// A failed attempt, not to be repeated before its time.
+/// A failed attempt, and when to retry it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
-    /// What to show meanwhile.
+    /// What the status shows until the retry.
     pub waiting: Waiting,
     /// When to try again.
     pub retry_at: Timestamp,
 }
 
-/// What a worker remembers between plans.
+/// The state that a pod worker keeps between syncs.
 #[derive(Debug, Clone, Default)]
-pub struct Memory {
+pub struct SyncState {
     /// Restart back-off by container name.
-    pub restarts: BTreeMap<String, super::backoff::Backoff>,
+    pub restart_backoff: BTreeMap<String, super::backoff::BackoffEntry>,
     /// Image pull back-off by container name.
     pub pulls: BTreeMap<String, super::image::FailedPull>,
     /// Containers that could not be started, by name.
     pub failures: BTreeMap<String, Failure>,
-    /// The sandbox or the volumes could not be made.
-    pub pod_failure: Option<Failure>,
+    /// The last failure to create the sandbox or the volumes.
+    pub sandbox_failure: Option<Failure>,
     /// Probe results by container id.
     pub probes: BTreeMap<String, ProbeResults>,
-    /// Containers whose postStart hook is under way, by id.
-    pub hooking: std::collections::BTreeSet<String>,
-    /// Sandboxes that have been stopped, by id. One that has died by itself looks the same, and still has its address and its host ports.
-    pub stopped: std::collections::BTreeSet<String>,
-    /// When the first container was told to stop because the pod ends.
+    /// The IDs of containers whose postStart hook is running.
+    pub post_start_running: std::collections::BTreeSet<String>,
+    /// The IDs of sandboxes that the worker has stopped. A sandbox that died looks the same in CRI, but still holds its address and host ports.
+    pub stopped_sandboxes: std::collections::BTreeSet<String>,
+    /// When the pod's termination started.
     pub terminating_since: Option<Timestamp>,
-    /// Containers whose postStart hook has passed, by id.
-    pub hooked: std::collections::BTreeSet<String>,
-    /// Containers that have been told to end, by id.
+    /// The IDs of containers whose postStart hook has succeeded.
+    pub post_start_done: std::collections::BTreeSet<String>,
+    /// The IDs of containers that the worker has killed.
     pub killed: std::collections::BTreeSet<String>,
-    /// The pod is to end although nobody deletes it: reason and message for its status.
-    pub ending: Option<Waiting>,
-    /// Everything of the pod is gone from the runtime and the disk.
-    pub cleaned: bool,
-    /// The pod vanished from the API.
-    pub forgotten: bool,
-    /// The node's range of pod addresses, if it is known.
-    pub range: Option<IpNet>,
+    /// Set if the kubelet terminates the pod although it was not deleted: the reason and message for its status.
+    pub termination: Option<Waiting>,
+    /// The volumes of the finished pod have been torn down.
+    pub volumes_torn_down: bool,
+    /// The pod no longer exists in the API.
+    pub removed_from_api: bool,
+    /// The node's pod CIDR, if it is known.
+    pub pod_cidr: Option<IpNet>,
 }

@@ -2,8 +2,8 @@
 
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 
-/// Whether there was an earlier instance of a container. The API shows an empty last state where there was none.
-pub fn has_ended_before(status: &ContainerStatus) -> bool {
+/// Whether an earlier instance of the container has terminated. The API shows an empty `lastState` if there was none.
+pub fn has_terminated_before(status: &ContainerStatus) -> bool {
     status.last_state.as_ref().is_some_and(|last| last.terminated.is_some())
 }
 
@@ -13,9 +13,9 @@ pub mod names {
     pub const PENDING: &str = "Pending";
     /// Running, or about to be restarted.
     pub const RUNNING: &str = "Running";
-    /// All ended well.
+    /// All containers exited with 0.
     pub const SUCCEEDED: &str = "Succeeded";
-    /// All ended, not all well.
+    /// All containers exited, and at least one failed.
     pub const FAILED: &str = "Failed";
 }
 
@@ -40,7 +40,7 @@ impl Count {
         } else if let Some(terminated) = &state.terminated {
             self.stopped += 1;
             self.succeeded += usize::from(terminated.exit_code == 0);
-        } else if status.is_some_and(has_ended_before) {
+        } else if status.is_some_and(has_terminated_before) {
             self.stopped += 1;
         } else {
             self.waiting += 1;
@@ -48,8 +48,8 @@ impl Count {
     }
 }
 
-/// The phase. `over` says that no container runs or will be started again: only then is it a final one, from which there is no way back.
-pub fn phase(pod: &Pod, init: &[ContainerStatus], main: &[ContainerStatus], over: bool) -> &'static str {
+/// The pod's phase. It is terminal, and so irreversible, only if `finished`: no container runs or will be restarted.
+pub fn phase(pod: &Pod, init: &[ContainerStatus], main: &[ContainerStatus], finished: bool) -> &'static str {
     let find = |statuses: &[ContainerStatus], name: &str| statuses.iter().find(|status| status.name == name).cloned();
     let Some(pod_spec) = &pod.spec else { return names::PENDING };
     let mut pending_init = false;
@@ -61,8 +61,9 @@ pub fn phase(pod: &Pod, init: &[ContainerStatus], main: &[ContainerStatus], over
         let terminated = state.and_then(|state| state.terminated.as_ref());
         match (sidecar, terminated) {
             (true, _) => {
-                pending_init |=
-                    !status.as_ref().is_some_and(|status| status.started == Some(true) || has_ended_before(status) || terminated.is_some())
+                pending_init |= !status
+                    .as_ref()
+                    .is_some_and(|status| status.started == Some(true) || has_terminated_before(status) || terminated.is_some())
             }
             (false, Some(terminated)) if terminated.exit_code == 0 => {}
             (false, Some(_)) => failed_init = true,
@@ -73,17 +74,17 @@ pub fn phase(pod: &Pod, init: &[ContainerStatus], main: &[ContainerStatus], over
     for container in &pod_spec.containers {
         count.add(find(main, &container.name).as_ref());
     }
-    let begun = count.running + count.stopped > 0;
-    if (pending_init || failed_init) && !begun && !over {
+    let has_started = count.running + count.stopped > 0;
+    if (pending_init || failed_init) && !has_started && !finished {
         return names::PENDING;
     }
-    if over && count.running == 0 && count.waiting + count.unknown == 0 {
+    if finished && count.running == 0 && count.waiting + count.unknown == 0 {
         return if count.stopped == count.succeeded { names::SUCCEEDED } else { names::FAILED };
     }
-    if over && count.running == 0 && count.waiting + count.unknown > 0 {
+    if finished && count.running == 0 && count.waiting + count.unknown > 0 {
         return names::FAILED;
     }
-    if begun && count.waiting + count.unknown == 0 { names::RUNNING } else { names::PENDING }
+    if has_started && count.waiting + count.unknown == 0 { names::RUNNING } else { names::PENDING }
 }
 
 #[cfg(test)]
@@ -92,9 +93,9 @@ mod tests {
     use super::*;
     use serde_json::{from_value, json};
 
-    /// A container may be started again by rules of its own, and sidecars may still be ending.
+    /// A container may restart by its own rules, and sidecars may still be terminating.
     #[test]
-    fn no_phase_is_final_before_all_is_over() {
+    fn the_phase_is_not_terminal_before_the_pod_has_finished() {
         let spec = json!({"restartPolicy": "Never", "initContainers": [{"name": "c"}], "containers": [{"name": "c"}]});
         let pod: Pod = from_value(json!({"spec": spec})).unwrap();
         let ended = |code: Option<i32>| {
@@ -104,7 +105,7 @@ mod tests {
         for (init, main, phases) in
             [(42, None, ["Pending", "Failed"]), (0, Some(42), ["Running", "Failed"]), (0, Some(0), ["Running", "Succeeded"])]
         {
-            assert_eq!([false, true].map(|over| phase(&pod, &ended(Some(init)), &ended(main), over)), phases);
+            assert_eq!([false, true].map(|finished| phase(&pod, &ended(Some(init)), &ended(main), finished)), phases);
         }
     }
 }

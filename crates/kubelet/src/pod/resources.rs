@@ -9,11 +9,11 @@ use tricorn_proto::cri::LinuxContainerResources;
 use super::spec::{self, Role};
 use crate::cgroup::{self, CPU_PERIOD_MICROSECONDS, Limits};
 
-/// Quality of service: everything limited.
+/// The QoS class of a pod whose requests all equal its limits.
 pub const GUARANTEED: &str = "Guaranteed";
-/// Quality of service: something requested.
+/// The QoS class of a pod with some requests or limits.
 pub const BURSTABLE: &str = "Burstable";
-/// Quality of service: nothing asked for.
+/// The QoS class of a pod without requests or limits.
 pub const BEST_EFFORT: &str = "BestEffort";
 
 /// Quantities that the API has accepted always parse.
@@ -36,7 +36,7 @@ pub fn of<'a>(list: Option<&'a BTreeMap<String, Quantity>>, name: &str) -> Optio
     list.and_then(|list| list.get(name))
 }
 
-/// What is requested, or else the limit.
+/// The request, or else the limit.
 fn requested<'a>(resources: Option<&'a ResourceRequirements>, name: &str) -> Option<&'a Quantity> {
     of(resources?.requests.as_ref(), name).or_else(|| limited(resources, name))
 }
@@ -55,18 +55,21 @@ pub fn limit<'a>(container: &'a Container, name: &str) -> Option<&'a Quantity> {
     limited(container.resources.as_ref(), name)
 }
 
-/// What the pod asks for as a whole. Where it does, its containers do not count.
-fn as_a_whole(pod: &Pod) -> Option<&ResourceRequirements> {
+/// The pod-level `spec.resources`, which take precedence over those of the containers.
+fn pod_level_resources(pod: &Pod) -> Option<&ResourceRequirements> {
     pod.spec.as_ref()?.resources.as_ref().filter(|whole| whole.requests.is_some() || whole.limits.is_some())
 }
 
 /// The pod's quality-of-service class.
 pub fn qos_class(pod: &Pod) -> &'static str {
     let mut guaranteed = true;
-    let mut nothing = true;
-    let members = spec::members(pod);
-    let each = members.iter().filter(|member| member.role != Role::Ephemeral).map(|member| member.container.resources.as_ref());
-    let counted = match as_a_whole(pod) {
+    let mut best_effort = true;
+    let pod_containers = spec::all_containers(pod);
+    let each = pod_containers
+        .iter()
+        .filter(|pod_container| pod_container.role != Role::Ephemeral)
+        .map(|pod_container| pod_container.container.resources.as_ref());
+    let counted = match pod_level_resources(pod) {
         Some(whole) => vec![Some(whole)],
         None => each.collect(),
     };
@@ -74,11 +77,11 @@ pub fn qos_class(pod: &Pod) -> &'static str {
         for name in ["cpu", "memory"] {
             let limit = limited(resources, name).map(milli).unwrap_or_default();
             let request = requested(resources, name).map(milli).unwrap_or_default();
-            nothing &= limit == 0 && request == 0;
+            best_effort &= limit == 0 && request == 0;
             guaranteed &= limit > 0 && limit == request;
         }
     }
-    match (nothing, guaranteed) {
+    match (best_effort, guaranteed) {
         (true, _) => BEST_EFFORT,
         (false, true) => GUARANTEED,
         (false, false) => BURSTABLE,
@@ -90,7 +93,7 @@ pub fn pod_cgroup(root: &str, pod: &Pod) -> String {
     cgroup_in(root, qos_class(pod), spec::uid(pod))
 }
 
-/// The same for a pod of this quality of service.
+/// The cgroup of a pod with this QoS class and UID.
 pub fn cgroup_in(root: &str, class: &str, uid: &str) -> String {
     match class {
         GUARANTEED => format!("{root}/pod{uid}"),
@@ -98,30 +101,34 @@ pub fn cgroup_in(root: &str, class: &str, uid: &str) -> String {
     }
 }
 
-/// Limits of the pod's cgroup, each as the pod asks for it as a whole; else shares of all requests, and a limit where every container has one.
+/// The limits of the pod's cgroup. Pod-level resources take precedence. Otherwise the shares come from the sum of the requests, and a limit
+/// is set only if every container has one.
 pub fn pod_limits(pod: &Pod) -> Limits {
-    let whole = as_a_whole(pod);
-    let members = spec::members(pod);
-    let steady: Vec<&Container> =
-        members.iter().filter(|member| matches!(member.role, Role::Main | Role::Sidecar)).map(|member| &member.container).collect();
-    let sum = |name: &str| steady.iter().try_fold(0_i64, |sum, container| Some(sum.saturating_add(milli(limit(container, name)?))));
-    // An init container runs beside the sidecars that stand before it.
+    let whole = pod_level_resources(pod);
+    let pod_containers = spec::all_containers(pod);
+    let long_running: Vec<&Container> = pod_containers
+        .iter()
+        .filter(|pod_container| matches!(pod_container.role, Role::Main | Role::Sidecar))
+        .map(|pod_container| &pod_container.container)
+        .collect();
+    let sum = |name: &str| long_running.iter().try_fold(0_i64, |sum, container| Some(sum.saturating_add(milli(limit(container, name)?))));
+    // An init container runs together with the sidecars that are listed before it.
     let largest_init = |name: &str| -> Option<i64> {
-        let (mut beside, mut most) = (0_i64, 0);
-        for member in members.iter().filter(|member| matches!(member.role, Role::Init | Role::Sidecar)) {
-            let together = beside.saturating_add(milli(limit(&member.container, name)?));
-            most = together.max(most);
-            if member.role == Role::Sidecar {
-                beside = together;
+        let (mut sidecars, mut largest) = (0_i64, 0);
+        for pod_container in pod_containers.iter().filter(|pod_container| matches!(pod_container.role, Role::Init | Role::Sidecar)) {
+            let combined = sidecars.saturating_add(milli(limit(&pod_container.container, name)?));
+            largest = combined.max(largest);
+            if pod_container.role == Role::Sidecar {
+                sidecars = combined;
             }
         }
-        Some(most)
+        Some(largest)
     };
     let all_limited = |name: &str| {
         let sum = || Some(sum(name)?.max(largest_init(name)?));
         limited(whole, name).map(milli).or_else(sum).filter(|value| *value > 0)
     };
-    let containers = || steady.iter().filter_map(|container| request(container, "cpu").map(milli)).fold(0, i64::saturating_add);
+    let containers = || long_running.iter().filter_map(|container| request(container, "cpu").map(milli)).fold(0, i64::saturating_add);
     Limits {
         cpu_shares: Some(cgroup::shares(requested(whole, "cpu").map_or_else(containers, milli))),
         cpu_quota: all_limited("cpu").map(cgroup::quota),
@@ -141,7 +148,7 @@ pub fn container_resources(pod: &Pod, container: &Container, node_memory_bytes: 
     }
 }
 
-/// How readily the kernel kills the container when memory runs out: upstream's numbers.
+/// The container's `oom_score_adj`, with upstream's values.
 fn oom_score(pod: &Pod, container: &Container, node_memory_bytes: i64) -> i64 {
     match qos_class(pod) {
         GUARANTEED => -997,
@@ -187,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_pod_asks_for_as_a_whole_counts() {
+    fn pod_level_resources_take_precedence() {
         let pod: Pod = serde_json::from_value(serde_json::json!({
             "metadata": {"name": "p"},
             "spec": {
@@ -202,11 +209,15 @@ mod tests {
         let mut pod = pod;
         let only_memory = ResourceRequirements { requests: Some([("memory".into(), Quantity("1Gi".into()))].into()), ..Default::default() };
         pod.spec.as_mut().unwrap().resources = Some(only_memory);
-        assert_eq!(pod_limits(&pod).cpu_shares, Some(cgroup::shares(2000)), "of processor time the containers have the say");
+        assert_eq!(
+            pod_limits(&pod).cpu_shares,
+            Some(cgroup::shares(2000)),
+            "without a pod-level CPU request, the containers' requests count"
+        );
     }
 
     #[test]
-    fn a_pod_has_room_for_an_init_container_and_the_sidecars_beside_it() {
+    fn the_pod_limit_covers_an_init_container_and_the_sidecars_before_it() {
         let with = |memory: &str, policy: Option<&str>| serde_json::json!({"name": "c", "restartPolicy": policy, "resources": {"limits": {"memory": memory}}});
         let init = [with("100", Some("Always")), with("1000", None), with("10", Some("Always"))];
         let pod = serde_json::json!({"spec": {"initContainers": init, "containers": [with("1", None)]}});

@@ -1,4 +1,4 @@
-//! Security contexts of pods and containers, as the runtime wants them.
+//! Converts the security contexts of pods and containers to CRI.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSecurityCon
 use tricorn_proto::cri;
 use tricorn_proto::cri::security_profile::ProfileType;
 
-use super::spec::{self, Member};
+use super::spec::{self, PodContainer};
 use crate::error::{Error, Result};
 
 fn namespaces(pod: &Pod) -> cri::NamespaceOption {
@@ -26,7 +26,7 @@ fn number(value: Option<i64>) -> Option<cri::Int64Value> {
     value.map(|value| cri::Int64Value { value })
 }
 
-/// `directory` has the profiles of the node. The runtime reads whatever path it is given.
+/// A `Localhost` profile is always taken from below `directory`, because the runtime reads any path that it is given.
 fn profile(own: Option<&SeccompProfile>, directory: &Path) -> cri::SecurityProfile {
     let (kind, localhost_ref) = match own.map(|profile| (profile.type_.as_str(), profile.localhost_profile.as_deref())) {
         Some(("RuntimeDefault", _)) => (ProfileType::RuntimeDefault, String::new()),
@@ -40,7 +40,7 @@ fn pod_context(pod: &Pod) -> PodSecurityContext {
     pod.spec.as_ref().and_then(|spec| spec.security_context.clone()).unwrap_or_default()
 }
 
-/// Supplemental groups: the pod's own and its volumes' group.
+/// The pod's `supplementalGroups` and its `fsGroup`.
 fn groups(context: &PodSecurityContext) -> Vec<i64> {
     context.supplemental_groups.iter().flatten().copied().chain(context.fs_group).collect()
 }
@@ -53,15 +53,15 @@ pub fn sandbox(pod: &Pod) -> cri::LinuxSandboxSecurityContext {
         run_as_user: number(context.run_as_user),
         run_as_group: context.run_as_user.and(number(context.run_as_group)),
         supplemental_groups: groups(&context),
-        privileged: spec::members(pod)
+        privileged: spec::all_containers(pod)
             .iter()
-            .any(|member| member.container.security_context.as_ref().is_some_and(|context| context.privileged == Some(true))),
+            .any(|pod_container| pod_container.container.security_context.as_ref().is_some_and(|context| context.privileged == Some(true))),
         seccomp: Some(cri::SecurityProfile { profile_type: ProfileType::RuntimeDefault as i32, ..Default::default() }),
         ..Default::default()
     }
 }
 
-/// Kernel parameters of the pod.
+/// The pod's sysctls.
 pub fn sysctls(pod: &Pod) -> std::collections::HashMap<String, String> {
     pod_context(pod).sysctls.into_iter().flatten().map(|sysctl| (dotted_sysctl(&sysctl.name), sysctl.value)).collect()
 }
@@ -90,7 +90,7 @@ pub fn apparmor_profile(pod: &Pod, container: &Container) -> Option<AppArmorProf
     own.or_else(annotated).or_else(|| pod_context(pod).app_armor_profile)
 }
 
-/// The same for the runtime, which applies its default profile to a container without one.
+/// The container's AppArmor profile for CRI. The runtime applies its default profile to a container without one.
 pub fn apparmor(pod: &Pod, container: &Container) -> Option<cri::SecurityProfile> {
     let profile = apparmor_profile(pod, container)?;
     let kind = ProfileType::from_str_name(&profile.type_)?;
@@ -107,23 +107,23 @@ const MASKED: [&str; 12] = [
     "/proc/timer_list",
     "/proc/timer_stats",
     "/proc/sched_debug",
-    // Root in a container could take a disk from the host through it (CVE-2017-16539).
+    // Root in a container could remove a disk from the host through this path (CVE-2017-16539).
     "/proc/scsi",
     "/sys/firmware",
     "/sys/devices/virtual/powercap",
 ];
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
-/// A container's security context; `image` tells whose user it runs as when the pod does not, and `profiles` is where those of seccomp lie.
+/// A container's security context. `image` supplies the user if the pod sets none, and `profiles` is the directory of seccomp profiles.
 pub fn container(
     pod: &Pod,
-    member: &Member,
+    pod_container: &PodContainer,
     image: &cri::Image,
     target: Option<String>,
     profiles: &Path,
 ) -> Result<cri::LinuxContainerSecurityContext> {
     let of_pod = pod_context(pod);
-    let own: SecurityContext = member.container.security_context.clone().unwrap_or_default();
+    let own: SecurityContext = pod_container.container.security_context.clone().unwrap_or_default();
     let privileged = own.privileged == Some(true);
     let user = own.run_as_user.or(of_pod.run_as_user);
     let mut options = namespaces(pod);
@@ -154,26 +154,31 @@ pub fn container(
     match (user, &image.uid) {
         (Some(user), _) => context.run_as_user = number(Some(user)),
         (None, Some(uid)) => context.run_as_user = Some(*uid),
-        // The runtime takes no group without a user.
+        // The runtime rejects a group without a user.
         (None, None) if image.username.is_empty() => context.run_as_user = number(Some(0)),
         (None, None) => context.run_as_username.clone_from(&image.username),
     }
     if own.run_as_non_root.or(of_pod.run_as_non_root) == Some(true) {
-        refuse_root(pod, member, user, &context)?;
+        refuse_root(pod, pod_container, user, &context)?;
     }
     Ok(context)
 }
 
-fn refuse_root(pod: &Pod, member: &Member, asked: Option<i64>, context: &cri::LinuxContainerSecurityContext) -> Result<()> {
-    let place = format!("pod: \"{}\", container: {}", spec::display(pod), member.container.name);
-    let message = match (asked, &context.run_as_user) {
-        (Some(0), _) => format!("container's runAsUser breaks non-root policy ({place})"),
-        (None, Some(user)) if user.value == 0 => format!("container has runAsNonRoot and image will run as root ({place})"),
+fn refuse_root(
+    pod: &Pod,
+    pod_container: &PodContainer,
+    requested: Option<i64>,
+    context: &cri::LinuxContainerSecurityContext,
+) -> Result<()> {
+    let location = format!("pod: \"{}\", container: {}", spec::display(pod), pod_container.container.name);
+    let message = match (requested, &context.run_as_user) {
+        (Some(0), _) => format!("container's runAsUser breaks non-root policy ({location})"),
+        (None, Some(user)) if user.value == 0 => format!("container has runAsNonRoot and image will run as root ({location})"),
         (None, None) if !context.run_as_username.is_empty() && context.run_as_username != "root" => format!(
-            "container has runAsNonRoot and image has non-numeric user ({}), cannot verify user is non-root ({place})",
+            "container has runAsNonRoot and image has non-numeric user ({}), cannot verify user is non-root ({location})",
             context.run_as_username
         ),
-        (None, None) => format!("container has runAsNonRoot and image will run as root ({place})"),
+        (None, None) => format!("container has runAsNonRoot and image will run as root ({location})"),
         _ => return Ok(()),
     };
     Err(Error::Invalid(message))
@@ -184,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_profile_is_one_of_the_nodes_whatever_it_is_called() {
+    fn a_localhost_profile_stays_below_the_seccomp_directory() {
         let own = SeccompProfile { type_: "Localhost".into(), localhost_profile: Some("localhost//dev/zero".into()) };
         assert_eq!(profile(Some(&own), Path::new("/node/seccomp")).localhost_ref, "/node/seccomp/localhost//dev/zero");
     }
@@ -193,7 +198,7 @@ mod tests {
     fn proc_stays_masked_without_a_user_namespace() {
         let containers = serde_json::json!([{"name": "c", "securityContext": {"procMount": "Unmasked"}}]);
         let pod: Pod = serde_json::from_value(serde_json::json!({"spec": {"hostUsers": false, "containers": containers}})).unwrap();
-        let context = container(&pod, &spec::members(&pod)[0], &cri::Image::default(), None, Path::new("/")).unwrap();
+        let context = container(&pod, &spec::all_containers(&pod)[0], &cri::Image::default(), None, Path::new("/")).unwrap();
         assert!(context.masked_paths.contains(&"/proc/kcore".to_owned()) && context.readonly_paths.contains(&"/proc/sys".to_owned()));
     }
 
@@ -203,7 +208,7 @@ mod tests {
         let containers = serde_json::json!([{"name": "a", "securityContext": own}, {"name": "b"}]);
         let spec = serde_json::json!({"securityContext": {"appArmorProfile": {"type": "Unconfined"}}, "containers": containers});
         let pod: Pod = serde_json::from_value(serde_json::json!({"spec": spec})).unwrap();
-        let profiles = spec::members(&pod).into_iter().map(|member| apparmor(&pod, &member.container).unwrap());
+        let profiles = spec::all_containers(&pod).into_iter().map(|pod_container| apparmor(&pod, &pod_container.container).unwrap());
         let profiles: Vec<_> = profiles.map(|profile| (profile.profile_type(), profile.localhost_ref)).collect();
         assert_eq!(profiles, [(ProfileType::Localhost, "own".into()), (ProfileType::Unconfined, String::new())]);
     }

@@ -1,33 +1,33 @@
-//! Questions about a pod's specification that several parts ask.
+//! Accessors for a pod's spec and metadata.
 
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, ObjectReference, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kube::Resource;
 use sha2::{Digest, Sha256};
 
-/// What place a container has in its pod.
+/// The role of a container in its pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// Runs to its end before the next one starts.
+    /// Runs to completion before the next container starts.
     Init,
-    /// An init container that keeps running beside the pod's own containers.
+    /// An init container that keeps running alongside the regular containers.
     Sidecar,
-    /// One of the pod's containers.
+    /// A regular container, from `spec.containers`.
     Main,
     /// Added to a running pod for debugging.
     Ephemeral,
 }
 
-/// A container with its place.
+/// A container of a pod, with its role.
 #[derive(Debug, Clone)]
-pub struct Member {
-    /// Its specification. Of an ephemeral container, the part it shares with all.
+pub struct PodContainer {
+    /// Its spec. An ephemeral container is converted, and loses its `targetContainerName`.
     pub container: Container,
-    /// Its place.
+    /// Its role.
     pub role: Role,
 }
 
-impl Member {
+impl PodContainer {
     /// Its postStart hook.
     pub fn post_start(&self) -> Option<&LifecycleHandler> {
         self.container.lifecycle.as_ref()?.post_start.as_ref()
@@ -55,7 +55,7 @@ impl RestartPolicy {
     }
 }
 
-/// What an event is about: the pod, or its container of that name.
+/// The involved object of an event about the pod, or about one of its containers.
 pub fn reference(pod: &Pod, container: Option<&str>) -> ObjectReference {
     let field_path = container.zip(pod.spec.as_ref()).map(|(name, spec)| {
         let list = if spec.init_containers.iter().flatten().any(|init| init.name == name) {
@@ -76,8 +76,8 @@ pub fn restart_policy(pod: &Pod) -> RestartPolicy {
 }
 
 /// The restart policy of one container: its own, or the pod's.
-pub fn container_restart_policy(pod: &Pod, member: &Member) -> RestartPolicy {
-    match (member.role, &member.container.restart_policy) {
+pub fn container_restart_policy(pod: &Pod, pod_container: &PodContainer) -> RestartPolicy {
+    match (pod_container.role, &pod_container.container.restart_policy) {
         (Role::Sidecar, _) => RestartPolicy::Always,
         (Role::Ephemeral, _) => RestartPolicy::Never,
         (_, Some(own)) => RestartPolicy::parse(Some(own)),
@@ -86,9 +86,9 @@ pub fn container_restart_policy(pod: &Pod, member: &Member) -> RestartPolicy {
     }
 }
 
-/// Whether a container that ended with this code is to run again.
-pub fn restarts(pod: &Pod, member: &Member, exit_code: i32) -> bool {
-    for rule in member.container.restart_policy_rules.iter().flatten() {
+/// Whether a container that exited with this code must be restarted.
+pub fn should_restart(pod: &Pod, pod_container: &PodContainer, exit_code: i32) -> bool {
+    for rule in pod_container.container.restart_policy_rules.iter().flatten() {
         if let Some(codes) = &rule.exit_codes {
             let listed = codes.values.iter().flatten().any(|code| *code == exit_code);
             if (codes.operator == "In") == listed && rule.action == "Restart" {
@@ -96,22 +96,22 @@ pub fn restarts(pod: &Pod, member: &Member, exit_code: i32) -> bool {
             }
         }
     }
-    match container_restart_policy(pod, member) {
+    match container_restart_policy(pod, pod_container) {
         RestartPolicy::Always => true,
         RestartPolicy::OnFailure => exit_code != 0,
         RestartPolicy::Never => false,
     }
 }
 
-/// All containers with their places, init containers first.
-pub fn members(pod: &Pod) -> Vec<Member> {
+/// All of a pod's containers, init containers first.
+pub fn all_containers(pod: &Pod) -> Vec<PodContainer> {
     let Some(spec) = &pod.spec else { return Vec::new() };
     let mut all = Vec::new();
     for container in spec.init_containers.iter().flatten() {
         let role = if container.restart_policy.as_deref() == Some("Always") { Role::Sidecar } else { Role::Init };
-        all.push(Member { container: container.clone(), role });
+        all.push(PodContainer { container: container.clone(), role });
     }
-    all.extend(spec.containers.iter().map(|container| Member { container: container.clone(), role: Role::Main }));
+    all.extend(spec.containers.iter().map(|container| PodContainer { container: container.clone(), role: Role::Main }));
     for ephemeral in spec.ephemeral_containers.iter().flatten() {
         // Ephemeral containers have every field of a container and one more.
         let Ok(mut value) = serde_json::to_value(ephemeral) else { continue };
@@ -119,13 +119,13 @@ pub fn members(pod: &Pod) -> Vec<Member> {
             fields.remove("targetContainerName");
         }
         if let Ok(container) = serde_json::from_value(value) {
-            all.push(Member { container, role: Role::Ephemeral });
+            all.push(PodContainer { container, role: Role::Ephemeral });
         }
     }
     all
 }
 
-/// A short hash of what makes a running container outdated when it changes: its name and image.
+/// A short hash of the container's name and image. A running container is restarted when it changes.
 pub fn container_hash(container: &Container) -> String {
     let mut hash = Sha256::new();
     hash.update(container.name.as_bytes());
@@ -164,7 +164,7 @@ pub fn runtime_class(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.runtime_class_name.as_deref().filter(|name| !name.is_empty())
 }
 
-/// The grace period a pod that is being deleted has, in seconds.
+/// The grace period of a pod that is being deleted, in seconds.
 pub fn deletion_grace_seconds(pod: &Pod) -> i64 {
     pod.metadata
         .deletion_grace_period_seconds
@@ -173,12 +173,12 @@ pub fn deletion_grace_seconds(pod: &Pod) -> i64 {
         .max(0)
 }
 
-/// Whether the API says that the pod has ended for good.
-pub fn ended(pod: &Pod) -> bool {
+/// Whether the pod's phase in the API is terminal.
+pub fn is_terminal(pod: &Pod) -> bool {
     matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"))
 }
 
-/// When the pod has run longer than it may.
+/// When the pod's `activeDeadlineSeconds` expire.
 pub fn deadline(pod: &Pod) -> Option<Timestamp> {
     let seconds = pod.spec.as_ref()?.active_deadline_seconds?;
     let start = pod.status.as_ref()?.start_time.as_ref()?.0;

@@ -1,4 +1,4 @@
-//! The pod's status, from what is wanted, observed and remembered. Pure.
+//! Builds a pod's status from its spec, its state in the runtime and the worker's state. Pure.
 
 use k8s_openapi::api::core::v1::{
     Container, ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus, HostIP, Pod,
@@ -8,55 +8,60 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::observed::{Instance, Memory, Observed, State, Waiting};
+use super::observed::{ContainerInstance, Observed, State, SyncState, Waiting};
 use super::phase::{self, names};
-use super::plan::{is_misplaced, ready, started};
+use super::plan::{is_outside_pod_cidr, is_ready, is_started};
 use super::resources;
-use super::spec::{self, Member, Role};
+use super::spec::{self, PodContainer, Role};
 
-/// What a status is made from.
+/// The inputs of [`status`].
 #[derive(Debug, Clone, Copy)]
 pub struct Input<'a> {
     /// The pod as the API has it.
     pub pod: &'a Pod,
-    /// Its containers with their places.
-    pub members: &'a [Member],
-    /// What is there.
+    /// Its containers.
+    pub pod_containers: &'a [PodContainer],
+    /// Its state in the runtime.
     pub observed: &'a Observed,
-    /// What happened before.
-    pub memory: &'a Memory,
-    /// What waits for what, from the plan.
+    /// The worker's state.
+    pub sync_state: &'a SyncState,
+    /// The waiting reasons of containers, from the plan.
     pub waiting: &'a [(String, Waiting)],
     /// The node's address.
     pub node_ip: &'a str,
     /// No container will be started again.
-    pub over: bool,
+    pub finished: bool,
     /// The time.
     pub now: Timestamp,
 }
 
-/// Makes the status.
+/// Builds the status.
 pub fn status(input: Input<'_>) -> PodStatus {
     let old = input.pod.status.clone().unwrap_or_default();
     let of = |role: &[Role]| -> Vec<ContainerStatus> {
-        input.members.iter().filter(|member| role.contains(&member.role)).map(|member| container_status(&input, member, &old)).collect()
+        input
+            .pod_containers
+            .iter()
+            .filter(|pod_container| role.contains(&pod_container.role))
+            .map(|pod_container| container_status(&input, pod_container, &old))
+            .collect()
     };
     let init = of(&[Role::Init, Role::Sidecar]);
     let main = of(&[Role::Main]);
     let ephemeral = of(&[Role::Ephemeral]);
-    let mut phase = phase::phase(input.pod, &init, &main, input.over);
+    let mut phase = phase::phase(input.pod, &init, &main, input.finished);
     if let Some(old @ ("Succeeded" | "Failed")) = old.phase.as_deref() {
         phase = if old == "Succeeded" { names::SUCCEEDED } else { names::FAILED };
     }
-    let ending = input.memory.ending.as_ref().filter(|ending| !ending.reason.is_empty());
-    if ending.is_some() && input.over {
+    let termination = input.sync_state.termination.as_ref().filter(|termination| !termination.reason.is_empty());
+    if termination.is_some() && input.finished {
         phase = names::FAILED;
     }
     let addresses = addresses(&input, &old);
     let mut status = PodStatus {
         phase: Some(phase.to_owned()),
-        reason: ending.map(|ending| ending.reason.clone()).or(old.reason.clone()),
-        message: ending.map(|ending| ending.message.clone()).or(old.message.clone()),
+        reason: termination.map(|termination| termination.reason.clone()).or(old.reason.clone()),
+        message: termination.map(|termination| termination.message.clone()).or(old.message.clone()),
         host_ip: Some(input.node_ip.to_owned()),
         host_ips: Some(vec![HostIP { ip: input.node_ip.to_owned() }]),
         pod_ip: addresses.first().cloned(),
@@ -77,22 +82,22 @@ pub fn status(input: Input<'_>) -> PodStatus {
     status
 }
 
-/// The strategic merge patch that makes a status of `before`.
+/// The strategic merge patch that turns `before` into `status`.
 pub fn patch(status: &PodStatus, before: Option<&PodStatus>) -> serde_json::Result<Value> {
     let mut fields = serde_json::to_value(status)?;
     if let (Some(fields), Value::Object(before)) = (fields.as_object_mut(), serde_json::to_value(before)?) {
-        // What is no longer there has to be said.
+        // A removed field needs an explicit null.
         for key in before.keys() {
             fields.entry(key.clone()).or_insert(Value::Null);
         }
-        // Addresses are merged one by one: those that a pod had before its host was started anew would stay.
+        // These lists are merged by address, so without `replace` the pod's address from before a reboot would stay.
         for key in ["podIPs", "hostIPs"].into_iter().filter(|key| before.contains_key(*key)) {
             if let Some(addresses) = fields.get_mut(key).and_then(Value::as_array_mut) {
                 addresses.insert(0, json!({"$patch": "replace"}));
             }
         }
     }
-    // Conditions are merged too: one that holds would keep the reason why it did not.
+    // Conditions are merged too, so one that becomes true would keep its old reason.
     for condition in fields.get_mut("conditions").and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_object_mut) {
         for key in ["reason", "message"] {
             condition.entry(key).or_insert(Value::Null);
@@ -109,7 +114,7 @@ fn addresses(input: &Input<'_>, old: &PodStatus) -> Vec<String> {
     if !current.is_empty() {
         return current.to_vec();
     }
-    // A pod that ends keeps the address it had.
+    // A terminated pod keeps its last address.
     old.pod_ips.iter().flatten().map(|ip| ip.ip.clone()).collect()
 }
 
@@ -121,7 +126,7 @@ fn time(at: Timestamp) -> Option<Time> {
     Some(Time(at))
 }
 
-fn terminated(instance: &Instance) -> Option<ContainerStateTerminated> {
+fn terminated(instance: &ContainerInstance) -> Option<ContainerStateTerminated> {
     match &instance.state {
         State::Exited { started, finished, code, reason, message } => Some(ContainerStateTerminated {
             container_id: Some(runtime_id(&instance.id)),
@@ -149,8 +154,8 @@ fn terminated(instance: &Instance) -> Option<ContainerStateTerminated> {
     }
 }
 
-fn container_status(input: &Input<'_>, member: &Member, old: &PodStatus) -> ContainerStatus {
-    let container = &member.container;
+fn container_status(input: &Input<'_>, pod_container: &PodContainer, old: &PodStatus) -> ContainerStatus {
+    let container = &pod_container.container;
     let waiting = input.waiting.iter().find(|(name, _)| *name == container.name).map(|(_, waiting)| waiting);
     let latest = input.observed.latest(&container.name).filter(|instance| instance.state != State::Created || waiting.is_none());
     let mut status = ContainerStatus {
@@ -160,7 +165,7 @@ fn container_status(input: &Input<'_>, member: &Member, old: &PodStatus) -> Cont
         ..Default::default()
     };
     let Some(instance) = latest else {
-        return never_started(input, member, old, status, waiting);
+        return never_started(input, pod_container, old, status, waiting);
     };
     status.image.clone_from(&instance.image);
     status.image_id.clone_from(&instance.image_ref);
@@ -171,11 +176,13 @@ fn container_status(input: &Input<'_>, member: &Member, old: &PodStatus) -> Cont
         State::Running { started: since } => {
             status.state = Some(ContainerState { running: Some(ContainerStateRunning { started_at: time(*since) }), ..Default::default() });
             status.last_state = previous.map(|terminated| ContainerState { terminated: Some(terminated), ..Default::default() });
-            status.started = Some(started(input.memory, member, instance));
-            status.ready = match member.role {
+            status.started = Some(is_started(input.sync_state, pod_container, instance));
+            status.ready = match pod_container.role {
                 Role::Init => false,
                 Role::Ephemeral => false,
-                _ => ready(input.memory, member, instance) && !is_misplaced(input.pod, input.observed, input.memory),
+                _ => {
+                    is_ready(input.sync_state, pod_container, instance) && !is_outside_pod_cidr(input.pod, input.observed, input.sync_state)
+                }
             };
         }
         State::Created => {
@@ -186,9 +193,9 @@ fn container_status(input: &Input<'_>, member: &Member, old: &PodStatus) -> Cont
             let ended = terminated(instance);
             let exit_code = ended.as_ref().map_or(137, |ended| ended.exit_code);
             let ended = ContainerState { terminated: ended, ..Default::default() };
-            status.ready = member.role == Role::Init && exit_code == 0;
+            status.ready = pod_container.role == Role::Init && exit_code == 0;
             match waiting {
-                Some(waiting) if !input.over => {
+                Some(waiting) if !input.finished => {
                     status.state = Some(waiting_state(&waiting.reason, &waiting.message));
                     status.last_state = Some(ended);
                 }
@@ -204,7 +211,7 @@ fn container_status(input: &Input<'_>, member: &Member, old: &PodStatus) -> Cont
 
 fn never_started(
     input: &Input<'_>,
-    member: &Member,
+    pod_container: &PodContainer,
     old: &PodStatus,
     mut status: ContainerStatus,
     waiting: Option<&Waiting>,
@@ -215,18 +222,18 @@ fn never_started(
         .chain(&old.init_container_statuses)
         .chain(&old.ephemeral_container_statuses)
         .flatten()
-        .find(|known| known.name == member.container.name);
-    // What was reported as ended stays so after the runtime has forgotten it.
+        .find(|known| known.name == pod_container.container.name);
+    // A container that was reported as terminated stays so after it was removed from the runtime.
     if let Some(known) = known
-        && (spec::ended(input.pod) || input.over || member.role == Role::Init)
+        && (spec::is_terminal(input.pod) || input.finished || pod_container.role == Role::Init)
         && known.state.as_ref().is_some_and(|state| state.terminated.is_some())
     {
-        return ContainerStatus { started: Some(false), ready: member.role == Role::Init && known.ready, ..known.clone() };
+        return ContainerStatus { started: Some(false), ready: pod_container.role == Role::Init && known.ready, ..known.clone() };
     }
-    let has_init = input.members.iter().any(|other| matches!(other.role, Role::Init | Role::Sidecar));
+    let has_init = input.pod_containers.iter().any(|other| matches!(other.role, Role::Init | Role::Sidecar));
     let (reason, message) = match waiting {
         Some(waiting) => (waiting.reason.as_str(), waiting.message.as_str()),
-        None if has_init && matches!(member.role, Role::Main | Role::Init | Role::Sidecar) => ("PodInitializing", ""),
+        None if has_init && matches!(pod_container.role, Role::Main | Role::Init | Role::Sidecar) => ("PodInitializing", ""),
         None => ("ContainerCreating", ""),
     };
     status.state = Some(waiting_state(reason, message));
@@ -243,23 +250,23 @@ fn waiting_state(reason: &str, message: &str) -> ContainerState {
     }
 }
 
-/// The kubelet's own. Those of others (readiness gates, DisruptionTarget) are not told: what is known of them here may be old.
+/// The conditions that the kubelet owns. Others, such as readiness gates and DisruptionTarget, are left out, since the copy here may be stale.
 fn conditions(input: &Input<'_>, status: &PodStatus, old: &PodStatus, phase: &str) -> Vec<PodCondition> {
-    let mut made = Vec::new();
+    let mut conditions = Vec::new();
     let sandboxed =
         input.observed.sandbox().is_some_and(|sandbox| sandbox.ready && (spec::host_network(input.pod) || !sandbox.addresses.is_empty()));
-    made.push(condition("PodReadyToStartContainers", sandboxed, None));
-    made.push(initialized(input, status, phase));
+    conditions.push(condition("PodReadyToStartContainers", sandboxed, None));
+    conditions.push(initialized(input, status, phase));
     let containers_ready = containers_ready(input, status, phase);
     let ready = match (&containers_ready, missing_gates(input.pod, old)) {
         (not_ready, _) if not_ready.status != "True" => PodCondition { type_: "Ready".into(), ..not_ready.clone() },
         (_, missing) if !missing.is_empty() => condition("Ready", false, Some(("ReadinessGatesNotReady", missing))),
         _ => condition("Ready", true, None),
     };
-    made.push(ready);
-    made.push(containers_ready);
-    made.push(condition("PodScheduled", true, None));
-    for condition in &mut made {
+    conditions.push(ready);
+    conditions.push(containers_ready);
+    conditions.push(condition("PodScheduled", true, None));
+    for condition in &mut conditions {
         let before = old.conditions.iter().flatten().find(|before| before.type_ == condition.type_);
         condition.last_transition_time = match before {
             Some(before) if before.status == condition.status => before.last_transition_time.clone(),
@@ -267,7 +274,7 @@ fn conditions(input: &Input<'_>, status: &PodStatus, old: &PodStatus, phase: &st
         };
         condition.observed_generation = input.pod.metadata.generation;
     }
-    made
+    conditions
 }
 
 fn condition(kind: &str, holds: bool, why: Option<(&str, String)>) -> PodCondition {
@@ -284,19 +291,19 @@ fn initialized(input: &Input<'_>, status: &PodStatus, phase: &str) -> PodConditi
     if phase == names::SUCCEEDED {
         return condition("Initialized", true, Some(("PodCompleted", String::new())));
     }
-    let begun = status.container_statuses.iter().flatten().any(|status| {
+    let has_started = status.container_statuses.iter().flatten().any(|status| {
         status.state.as_ref().is_some_and(|state| state.running.is_some() || state.terminated.is_some())
-            || super::phase::has_ended_before(status)
+            || super::phase::has_terminated_before(status)
     });
     let incomplete: Vec<&str> = input
-        .members
+        .pod_containers
         .iter()
-        .filter(|member| !begun && matches!(member.role, Role::Init | Role::Sidecar))
-        .filter(|member| {
-            let found = status.init_container_statuses.iter().flatten().find(|status| status.name == member.container.name);
-            !found.is_some_and(|status| if member.role == Role::Sidecar { status.started == Some(true) } else { status.ready })
+        .filter(|pod_container| !has_started && matches!(pod_container.role, Role::Init | Role::Sidecar))
+        .filter(|pod_container| {
+            let found = status.init_container_statuses.iter().flatten().find(|status| status.name == pod_container.container.name);
+            !found.is_some_and(|status| if pod_container.role == Role::Sidecar { status.started == Some(true) } else { status.ready })
         })
-        .map(|member| member.container.name.as_str())
+        .map(|pod_container| pod_container.container.name.as_str())
         .collect();
     if incomplete.is_empty() {
         condition("Initialized", true, None)
@@ -313,14 +320,14 @@ fn containers_ready(input: &Input<'_>, status: &PodStatus, phase: &str) -> PodCo
         _ => {}
     }
     let unready: Vec<&str> = input
-        .members
+        .pod_containers
         .iter()
-        .filter(|member| matches!(member.role, Role::Main | Role::Sidecar))
-        .filter(|member| {
+        .filter(|pod_container| matches!(pod_container.role, Role::Main | Role::Sidecar))
+        .filter(|pod_container| {
             let mut all = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
-            !all.any(|status| status.name == member.container.name && status.ready)
+            !all.any(|status| status.name == pod_container.container.name && status.ready)
         })
-        .map(|member| member.container.name.as_str())
+        .map(|pod_container| pod_container.container.name.as_str())
         .collect();
     if unready.is_empty() {
         condition("ContainersReady", true, None)
@@ -347,7 +354,7 @@ fn missing_gates(pod: &Pod, old: &PodStatus) -> String {
     missing.join(", ")
 }
 
-/// The ports by which a container's probes and hooks name its numbers.
+/// The number of the container's port called `name`.
 pub fn named_port(container: &Container, name: &str) -> Option<i32> {
     container.ports.iter().flatten().find(|port| port.name.as_deref() == Some(name)).map(|port| port.container_port)
 }
@@ -357,9 +364,9 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    /// A host that was off gives its pods new addresses.
+    /// Pods get new addresses after a reboot.
     #[test]
-    fn a_patch_takes_back_what_is_no_more() {
+    fn a_patch_removes_old_addresses_and_fields() {
         let at = |ip: &str| PodStatus { pod_ips: Some(vec![PodIP { ip: ip.into() }]), ..PodStatus::default() };
         let before = PodStatus { reason: Some("Evicted".into()), ..at("10.42.0.8") };
         let addresses = json!([{"$patch": "replace"}, {"ip": "10.42.0.15"}]);
@@ -368,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_that_holds_loses_the_reason_why_it_did_not() {
+    fn a_patch_clears_the_reason_of_a_true_condition() {
         let status = PodStatus { conditions: Some(vec![condition("Ready", true, None)]), ..PodStatus::default() };
         assert_eq!(
             patch(&status, None).unwrap()["conditions"],

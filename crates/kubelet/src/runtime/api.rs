@@ -1,4 +1,4 @@
-//! containerd's own API, which has what CRI has not: events, blobs and layers.
+//! containerd's native API, for what CRI lacks: events, blobs and snapshots.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use tonic::{Request, metadata::MetadataValue, transport::Channel};
 
 use crate::error::{Error, Result};
 
-/// containerd's namespace for everything that CRI sees.
+/// The containerd namespace that CRI uses.
 pub const NAMESPACE: &str = "k8s.io";
 
 /// A connection to the containerd behind `socket`.
@@ -15,7 +15,7 @@ pub async fn connect(socket: &Path) -> Result<Channel> {
     connected.map_err(|error| Error::Invalid(format!("connect to containerd at {}: {error}", socket.display())))
 }
 
-/// A request about what CRI sees.
+/// A request in CRI's namespace.
 pub fn in_namespace<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("containerd-namespace", MetadataValue::from_static(NAMESPACE));

@@ -1,4 +1,4 @@
-//! Takes away what a node leaves on the machine when it goes for good: shims, mounts, cgroups.
+//! Removes the shims, containers, mounts and cgroups of a node that is shut down permanently.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -10,15 +10,15 @@ use crate::cgroup;
 use crate::config::KubeletConfig;
 use crate::volumes::mount::unmount_below;
 
-const END_LIMIT: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Kills the processes that belong to this node's containerd (shims and what they run), unmounts what is mounted below
-/// the node's directory and removes its cgroups. Files stay. Blocking; only for a node whose kubelet has ended.
+/// Kills this node's containerd, shims and containers, unmounts everything below the node's directory, and removes its cgroups. Files are
+/// kept. This blocks, and must be called only after the kubelet has stopped.
 pub fn cleanup(config: &KubeletConfig) {
     let socket = config.containerd_socket();
-    end(|pid| is_runtime_process(pid, &socket));
+    kill_all(|pid| is_runtime_process(pid, &socket));
     let group = config.cgroup_root();
-    end(|pid| in_cgroup(pid, &group));
+    kill_all(|pid| in_cgroup(pid, &group));
     if let Err(error) = unmount_below(&config.root_dir) {
         tracing::warn!(path = %config.root_dir.display(), %error, "failed to unmount the node's mounts");
     }
@@ -27,25 +27,25 @@ pub fn cleanup(config: &KubeletConfig) {
     }
 }
 
-/// Ends a containerd that an agent before this one left behind: it would hold the locks of the one to be started.
-pub fn end_stale_containerd(config: &KubeletConfig) {
+/// Kills a containerd that a previous agent left running, since it holds the locks that a new one needs.
+pub fn kill_stale_containerd(config: &KubeletConfig) {
     let socket = config.containerd_socket();
-    end(|pid| {
+    kill_all(|pid| {
         let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
         name.trim() == "containerd" && is_runtime_process(pid, &socket)
     });
 }
 
-/// Kills every process that `mine` recognizes, until there is none. Blocks: there is nothing to wait on for a process that is not a child.
+/// Kills every process that `matches`, and polls until none is left, since only a child process can be waited for.
 #[allow(clippy::disallowed_methods)]
-fn end(mine: impl Fn(i32) -> bool) {
-    let deadline = Instant::now() + END_LIMIT;
+fn kill_all(matches: impl Fn(i32) -> bool) {
+    let deadline = Instant::now() + KILL_TIMEOUT;
     loop {
-        let victims: Vec<i32> = processes().into_iter().filter(|pid| mine(*pid)).collect();
-        if victims.is_empty() || Instant::now() > deadline {
+        let pids: Vec<i32> = processes().into_iter().filter(|pid| matches(*pid)).collect();
+        if pids.is_empty() || Instant::now() > deadline {
             return;
         }
-        for pid in victims {
+        for pid in pids {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
         std::thread::sleep(Duration::from_millis(20));

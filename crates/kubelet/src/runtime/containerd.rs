@@ -1,4 +1,4 @@
-//! Starts containerd with a configuration of its own, restarts it with back-off when it ends, stops it in the end.
+//! Configures, starts and supervises the node's containerd.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::process::{Child, Command};
 use tokio_util::sync::CancellationToken;
+use tricorn_net::Backoff;
 use tricorn_proto::cri;
 
 use crate::config::KubeletConfig;
@@ -14,12 +15,13 @@ use crate::cri::Cri;
 use crate::error::{Error, Result};
 use crate::images::pause;
 
-const BACKOFF_FIRST: Duration = Duration::from_millis(500);
-const BACKOFF_MOST: Duration = Duration::from_secs(30);
-const STOP_LIMIT: Duration = Duration::from_secs(10);
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
+/// The back-off is reset once containerd has run this long.
+const STABLE_RUN_TIME: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long containerd may take from its start to serving CRI.
-pub const READY_LIMIT: Duration = Duration::from_secs(60);
-/// How containerd keeps the layers of images.
+pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The snapshotter for image layers.
 pub const SNAPSHOTTER: &str = "overlayfs";
 /// The longest path that fits in a Unix socket address.
 const SOCKET_PATH_LIMIT_BYTES: usize = 107;
@@ -47,7 +49,7 @@ impl Containerd {
         }
         let file = directory.join("config.toml");
         std::fs::write(&file, configuration(config, may_lower_oom_score())).map_err(Error::io("write", &file))?;
-        super::cleanup::end_stale_containerd(config);
+        super::cleanup::kill_stale_containerd(config);
         let child = spawn(config, &file)?;
         let stop = CancellationToken::new();
         let supervisor = tokio::spawn(supervise(config.clone(), child, stop.clone()));
@@ -57,13 +59,14 @@ impl Containerd {
     }
 
     async fn ready(&self, cri: &Cri, directory: &Path) -> Result<()> {
-        let deadline = Instant::now() + READY_LIMIT;
+        let deadline = Instant::now() + READY_TIMEOUT;
         loop {
             match cri.version("containerd", cri::VersionRequest::default()).await {
                 Ok(_) => return Ok(()),
                 Err(error) if Instant::now() > deadline => {
                     return Err(Error::Invalid(format!(
-                        "containerd did not come up within {READY_LIMIT:?} (see {}): {error}",
+                        "containerd was not ready within {} s (see {}): {error}",
+                        READY_TIMEOUT.as_secs(),
                         directory.join("containerd.log").display()
                     )));
                 }
@@ -72,7 +75,7 @@ impl Containerd {
         }
     }
 
-    /// Stops the process and waits for its end. Containers keep running under their shims.
+    /// Stops containerd and waits for it to exit. Containers keep running under their shims.
     pub async fn stop(mut self) {
         self.stop.cancel();
         if let Some(supervisor) = self.supervisor.take() {
@@ -89,28 +92,31 @@ impl Drop for Containerd {
 
 async fn supervise(config: KubeletConfig, mut child: Child, stop: CancellationToken) {
     let file = config.containerd_dir().join("config.toml");
-    let mut backoff = BACKOFF_FIRST;
+    let mut restarts = 0_u32;
     loop {
         let started = Instant::now();
         tokio::select! {
             () = stop.cancelled() => return terminate(child).await,
-            ended = child.wait() => tracing::warn!(?ended, "containerd ended; starting it again"),
+            exit = child.wait() => {
+                let status = exit.map_or_else(|error| error.to_string(), |status| status.to_string());
+                tracing::warn!(status, "containerd exited; restarting it");
+            }
         }
-        if started.elapsed() > BACKOFF_MOST {
-            backoff = BACKOFF_FIRST;
+        if started.elapsed() > STABLE_RUN_TIME {
+            restarts = 0;
         }
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(backoff) => {}
+                () = tokio::time::sleep(RESTART_BACKOFF.delay(restarts)) => {}
             }
-            backoff = (backoff * 2).min(BACKOFF_MOST);
+            restarts = restarts.saturating_add(1);
             match spawn(&config, &file) {
                 Ok(next) => {
                     child = next;
                     break;
                 }
-                Err(error) => tracing::error!(%error, "start containerd"),
+                Err(error) => tracing::error!(%error, "failed to restart containerd; retrying"),
             }
         }
     }
@@ -120,7 +126,7 @@ async fn terminate(mut child: Child) {
     if let Some(pid) = child.id() {
         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid as i32), nix::sys::signal::Signal::SIGTERM);
     }
-    if tokio::time::timeout(STOP_LIMIT, child.wait()).await.is_err() {
+    if tokio::time::timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
         let _ = child.kill().await;
     }
 }

@@ -1,5 +1,5 @@
-//! Wakes pod workers when a container starts or ends: containerd's event stream, with a slow poll behind it in case
-//! the stream is away.
+//! Subscribes to containerd's task events, so that pod workers react at once when a container starts or exits. The pod manager's periodic
+//! relist covers the events that are lost.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,45 +13,45 @@ use tokio_util::sync::CancellationToken;
 
 use super::api::{NAMESPACE, connect};
 
-const RECONNECT: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
-/// Events that carry a container's id in field 1 (exit, start, out of memory) need no more than that.
+/// The fields that are needed from containerd's `TaskStart`, `TaskExit` and `TaskOOM` events. Only in `TaskExit` is field 2 a process ID.
 #[derive(Clone, PartialEq, Message)]
-struct WithContainer {
+struct TaskEvent {
     #[prost(string, tag = "1")]
     container_id: String,
     #[prost(string, tag = "2")]
     process: String,
 }
 
-/// What the stream tells.
+/// An event for the pod manager.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RuntimeEvent {
-    /// This container (or sandbox) has started, or something befell it.
+    /// The container or sandbox has started, or has run out of memory.
     Changed(String),
-    /// This container (or sandbox) has ended. CRI hears of it from the same stream, and may say otherwise for a moment.
-    Ended(String),
-    /// Anything may have changed: the stream was away.
-    Unknown,
+    /// The container or sandbox has exited. CRI learns this from the same stream, and may briefly still report it as running.
+    Exited(String),
+    /// The stream was interrupted, so events may have been lost.
+    Interrupted,
 }
 
-/// Follows the events until cancelled.
-pub async fn follow(socket: PathBuf, events: mpsc::Sender<RuntimeEvent>, stop: CancellationToken) {
+/// Forwards events, and reconnects after errors, until cancelled.
+pub async fn subscribe(socket: PathBuf, events: mpsc::Sender<RuntimeEvent>, stop: CancellationToken) {
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
             result = stream(&socket, &events) => {
                 if let Err(error) = result {
-                    tracing::debug!(error, "containerd's events are away");
+                    tracing::debug!(error, "containerd's event stream failed; reconnecting");
                 }
             }
         }
-        if events.send(RuntimeEvent::Unknown).await.is_err() {
+        if events.send(RuntimeEvent::Interrupted).await.is_err() {
             return;
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(RECONNECT) => {}
+            () = tokio::time::sleep(RECONNECT_DELAY) => {}
         }
     }
 }
@@ -66,16 +66,16 @@ async fn stream(socket: &Path, events: &mpsc::Sender<RuntimeEvent>) -> Result<()
             continue;
         }
         let Some(event) = envelope.event else { continue };
-        let Ok(event) = WithContainer::decode(event.value.as_slice()) else { continue };
-        // The end of a probe's or an exec's process is not the container's.
+        let Ok(event) = TaskEvent::decode(event.value.as_slice()) else { continue };
+        // Probe and exec processes have exit events too.
         if envelope.topic == "/tasks/exit" && event.process != event.container_id {
             continue;
         }
-        let told = match envelope.topic.as_str() {
-            "/tasks/exit" => RuntimeEvent::Ended(event.container_id),
+        let event = match envelope.topic.as_str() {
+            "/tasks/exit" => RuntimeEvent::Exited(event.container_id),
             _ => RuntimeEvent::Changed(event.container_id),
         };
-        if events.send(told).await.is_err() {
+        if events.send(event).await.is_err() {
             return Ok(());
         }
     }

@@ -1,9 +1,9 @@
-//! Who may use the kubelet's port: client certificates of the cluster's authority and bearer tokens. The API server's
-//! own client and `system:masters` may do all; of others the API server is asked.
+//! Authentication and authorization on the kubelet's port. Clients authenticate with a certificate from the cluster's CA, or a bearer token.
+//! The API server's own client and `system:masters` may do everything. Other clients need a SubjectAccessReview.
 
 use std::sync::Arc;
 
-use http::{HeaderMap, Method, Response, StatusCode, header};
+use http::{HeaderMap, Method, StatusCode, header};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use kube::Api;
@@ -13,26 +13,26 @@ use tokio_rustls::TlsAcceptor;
 use tricorn_pki::files::read;
 use tricorn_pki::{Authorities, ClientAuth, Identity, RotatingIdentity, server_config};
 
-use super::reply::{Body, text};
+use super::error::HttpError;
 use crate::config::KubeletConfig;
 use crate::context::Context;
 use crate::error::{Error, Result};
 
 const MASTERS: &str = "system:masters";
 
-/// Who a client is.
+/// An authenticated client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Subject {
-    name: String,
-    groups: Vec<String>,
+pub(super) struct Subject {
+    pub name: String,
+    pub groups: Vec<String>,
 }
 
-/// TLS that asks for a client certificate and takes clients without one; they need a token.
-pub(crate) fn acceptor(config: &KubeletConfig) -> Result<TlsAcceptor> {
+/// A TLS acceptor with optional client certificates. A client without one needs a token.
+pub(super) fn acceptor(config: &KubeletConfig) -> Result<TlsAcceptor> {
     let make = || {
         let identity = Identity { certificate_pem: read(&config.tls_cert)?, key_pem: read(&config.tls_key)? };
         let trusted = Authorities::new(&read(&config.client_ca)?)?;
-        // Streams need connections that can be taken over: HTTP/1.1.
+        // Only HTTP/1.1 connections can be upgraded for streams.
         server_config(RotatingIdentity::new(&identity)?, &ClientAuth::Optional(trusted), &["http/1.1"])
     };
     let tls = make().map_err(|error| Error::Invalid(format!("set up TLS with {}: {error}", config.tls_cert.display())))?;
@@ -40,20 +40,20 @@ pub(crate) fn acceptor(config: &KubeletConfig) -> Result<TlsAcceptor> {
 }
 
 /// The subject of a verified certificate: CN is the user, each O a group.
-pub(crate) fn subject(certificate: &CertificateDer<'_>) -> Option<Subject> {
+pub(super) fn subject(certificate: &CertificateDer<'_>) -> Option<Subject> {
     let subject = tricorn_pki::subject(certificate).ok().filter(|subject| !subject.common_name.is_empty())?;
     Some(Subject { name: subject.common_name, groups: subject.organizations })
 }
 
-/// Lets a request pass, or answers it with 401 or 403.
-pub(crate) async fn allow(
+/// Authenticates and authorizes a request. The error is the 401 or 403 response.
+pub(super) async fn authorize(
     context: &Context,
     peer: Option<Subject>,
     method: &Method,
     path: &str,
     headers: &HeaderMap,
-) -> std::result::Result<(), Response<Body>> {
-    let unauthorized = || text(StatusCode::UNAUTHORIZED, "Unauthorized");
+) -> std::result::Result<(), HttpError> {
+    let unauthorized = || HttpError(StatusCode::UNAUTHORIZED, "Unauthorized".into());
     let subject = match peer {
         Some(subject) => subject,
         None => {
@@ -72,7 +72,7 @@ pub(crate) async fn allow(
     }
     let (verb, resource) = (verb(method), subresources(path).join(" "));
     let message = format!("Forbidden (user={}, verb={verb}, resource=nodes, subresource(s)=[{resource}])", subject.name);
-    Err(text(StatusCode::FORBIDDEN, message))
+    Err(HttpError(StatusCode::FORBIDDEN, message))
 }
 
 fn verb(method: &Method) -> &'static str {
@@ -85,7 +85,7 @@ fn verb(method: &Method) -> &'static str {
     }
 }
 
-/// Of a Node: whoever may use one of these may ask for the path.
+/// The Node subresources for a path. Access to any one of them is enough.
 fn subresources(path: &str) -> &'static [&'static str] {
     match path.trim_start_matches('/').split('/').next() {
         Some("stats") => &["stats"],
@@ -123,5 +123,5 @@ async fn review_access(context: &Context, subject: &Subject, method: &Method, su
         ..Default::default()
     };
     let api: Api<SubjectAccessReview> = Api::all(context.client.clone());
-    api.create(&PostParams::default(), &review).await.is_ok_and(|answer| answer.status.is_some_and(|status| status.allowed))
+    api.create(&PostParams::default(), &review).await.is_ok_and(|response| response.status.is_some_and(|status| status.allowed))
 }

@@ -1,48 +1,103 @@
-//! exec, attach and port-forward: the runtime is asked for a streaming address, and the client's connection is joined to
-//! one with that address, bytes unchanged. SPDY passes as it is; WebSocket passes up to version 4 of the channel
-//! protocol, which is what the runtime speaks.
+//! exec, attach and port-forward. The kubelet gets a streaming URL from the runtime, and relays the client's upgraded connection to it
+//! unchanged. SPDY works as it is. WebSocket works up to `v4.channel.k8s.io`, the newest version that the runtime supports.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::{Request, Response, StatusCode, Uri, header};
-use http_body_util::{BodyExt, Empty};
-use hyper::body::Incoming;
+use axum::body::Body;
+use axum::extract::{Path, Query, Request, State};
+use axum::response::Response;
+use http::{StatusCode, Uri, header};
 use hyper_util::rt::TokioIo;
+use k8s_openapi::api::core::v1::Pod;
+use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio_util::sync::CancellationToken;
 use tricorn_client::streams::carry;
 use tricorn_proto::cri;
 
-use super::reply::{Body, text};
-use super::{Shared, containers, query};
-use crate::manager;
-use crate::pod::{labels, spec};
+use super::error::HttpError;
+use super::{QueryPairs, ServerState};
+use crate::pod::spec;
+use crate::pod_manager;
 
-const CONNECT_LIMIT: Duration = Duration::from_secs(10);
-/// Protocols of the newest WebSocket channels, which the runtime does not know.
-const TOO_NEW: [&str; 2] = ["v5.channel.k8s.io", "SPDY/3.1+portforward.k8s.io"];
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// WebSocket subprotocols that the runtime does not support.
+const UNSUPPORTED_PROTOCOLS: [&str; 2] = ["v5.channel.k8s.io", "SPDY/3.1+portforward.k8s.io"];
 
-/// Why a stream cannot be had.
-struct Refusal(StatusCode, String);
+/// The path parameters of a streaming request. The optional pod UID is ignored.
+#[derive(Deserialize)]
+pub(super) struct Target {
+    namespace: String,
+    pod: String,
+    /// Empty for port-forward.
+    #[serde(default)]
+    container: String,
+}
 
-/// Answers a streaming request.
-pub(crate) async fn handle(shared: &Arc<Shared>, parts: &[&str], request: Request<Incoming>, stop: CancellationToken) -> Response<Body> {
-    let result = async {
-        refuse_newer(&request)?;
-        let url = address(shared, parts, &request).await?;
-        join(request, &url, stop).await
-    };
-    match result.await {
-        Ok(response) => response,
-        Err(Refusal(status, message)) => text(status, message),
+impl Target {
+    fn find_pod(&self, state: &ServerState) -> Result<Arc<Pod>, HttpError> {
+        let Self { namespace, pod, .. } = self;
+        pod_manager::find(&state.pods, namespace, pod).ok_or_else(|| HttpError::not_found(format!("pod does not exist: {namespace}/{pod}")))
+    }
+
+    /// The ID of the container's running instance.
+    async fn running_container(&self, state: &ServerState, pod: &Pod) -> Result<String, HttpError> {
+        let instances = state.container_instances(spec::uid(pod), &self.container).await?;
+        let running = instances.into_iter().find(|instance| instance.state() == cri::ContainerState::ContainerRunning);
+        running.map(|instance| instance.id).ok_or_else(|| HttpError::not_found(format!("container not found (\"{}\")", self.container)))
     }
 }
 
-/// A client that offers nothing the runtime knows is told so at once: kubectl then falls back to SPDY.
-fn refuse_newer(request: &Request<Incoming>) -> Result<(), Refusal> {
+pub(super) async fn exec(
+    State(state): State<ServerState>,
+    Path(target): Path<Target>,
+    Query(query): Query<QueryPairs>,
+    request: Request,
+) -> Result<Response, HttpError> {
+    check_protocols(&request)?;
+    let pod = target.find_pod(&state)?;
+    let id = target.running_container(&state, &pod).await?;
+    let Options { command, tty, stdin, stdout, stderr } = Options::parse(query);
+    let exec = cri::ExecRequest { container_id: id.clone(), cmd: command, tty, stdin, stdout, stderr: stderr && !tty };
+    proxy_upgrade(request, &state.context.cri.exec(&id, exec).await?.url, state.stop).await
+}
+
+pub(super) async fn attach(
+    State(state): State<ServerState>,
+    Path(target): Path<Target>,
+    Query(query): Query<QueryPairs>,
+    request: Request,
+) -> Result<Response, HttpError> {
+    check_protocols(&request)?;
+    let pod = target.find_pod(&state)?;
+    let id = target.running_container(&state, &pod).await?;
+    let Options { stdin, stdout, stderr, .. } = Options::parse(query);
+    let tty = spec::all_containers(&pod)
+        .iter()
+        .any(|pod_container| pod_container.container.name == target.container && pod_container.container.tty == Some(true));
+    let attach = cri::AttachRequest { container_id: id.clone(), stdin, tty, stdout, stderr: stderr && !tty };
+    proxy_upgrade(request, &state.context.cri.attach(&id, attach).await?.url, state.stop).await
+}
+
+pub(super) async fn port_forward(
+    State(state): State<ServerState>,
+    Path(target): Path<Target>,
+    Query(query): Query<QueryPairs>,
+    request: Request,
+) -> Result<Response, HttpError> {
+    check_protocols(&request)?;
+    let pod = target.find_pod(&state)?;
+    let sandbox = state.ready_sandbox(spec::uid(&pod)).await?;
+    let sandbox = sandbox.ok_or_else(|| HttpError::not_found(format!("pod {}/{} has no sandbox", target.namespace, target.pod)))?;
+    let port = query.into_iter().filter(|(key, _)| key == "port" || key == "ports").filter_map(|(_, value)| value.parse().ok()).collect();
+    let forward = cri::PortForwardRequest { pod_sandbox_id: sandbox.clone(), port };
+    proxy_upgrade(request, &state.context.cri.port_forward(&sandbox, forward).await?.url, state.stop).await
+}
+
+/// Rejects a client that offers only protocols that the runtime does not support. kubectl then falls back to SPDY.
+fn check_protocols(request: &Request) -> Result<(), HttpError> {
     let offered: Vec<&str> = request
         .headers()
         .get_all(header::SEC_WEBSOCKET_PROTOCOL)
@@ -50,67 +105,11 @@ fn refuse_newer(request: &Request<Incoming>) -> Result<(), Refusal> {
         .filter_map(|value| value.to_str().ok())
         .flat_map(|value| value.split(',').map(str::trim))
         .collect();
-    if !offered.is_empty() && offered.iter().all(|protocol| TOO_NEW.contains(protocol)) {
-        return Err(Refusal(
-            StatusCode::BAD_REQUEST,
-            format!("unable to upgrade: none of the protocols {offered:?} is served; use SPDY/3.1\n"),
-        ));
+    if !offered.is_empty() && offered.iter().all(|protocol| UNSUPPORTED_PROTOCOLS.contains(protocol)) {
+        let message = format!("unable to upgrade: none of the protocols {} is served; use SPDY/3.1\n", offered.join(", "));
+        return Err(HttpError(StatusCode::BAD_REQUEST, message));
     }
     Ok(())
-}
-
-async fn address(shared: &Arc<Shared>, parts: &[&str], request: &Request<Incoming>) -> Result<String, Refusal> {
-    let missing = |what: String| Refusal(StatusCode::NOT_FOUND, format!("{what}\n"));
-    let (action, namespace, name, container) = match *parts {
-        ["portForward", namespace, name] | ["portForward", namespace, name, _] => ("portForward", namespace, name, ""),
-        [action @ ("exec" | "attach"), namespace, name, container] | [action @ ("exec" | "attach"), namespace, name, _, container] => {
-            (action, namespace, name, container)
-        }
-        _ => return Err(missing("404 page not found".into())),
-    };
-    let pod = manager::find(&shared.pods, namespace, name).ok_or_else(|| missing(format!("pod does not exist: {namespace}/{name}")))?;
-    let uid = spec::uid(&pod);
-    let failed = |error: crate::Error| Refusal(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n"));
-    if action == "portForward" {
-        let sandbox =
-            sandbox(shared, uid).await.map_err(failed)?.ok_or_else(|| missing(format!("pod {namespace}/{name} has no sandbox")))?;
-        let port = query(request)
-            .into_iter()
-            .filter(|(key, _)| key == "port" || key == "ports")
-            .filter_map(|(_, value)| value.parse().ok())
-            .collect();
-        let request = cri::PortForwardRequest { pod_sandbox_id: sandbox.clone(), port };
-        return Ok(shared.context.cri.port_forward(&sandbox, request).await.map_err(failed)?.url);
-    }
-    let running = cri::ContainerState::ContainerRunning as i32;
-    let found = containers(shared, uid, container).await.map_err(failed)?;
-    let id = found
-        .into_iter()
-        .find(|container| container.state == running)
-        .ok_or_else(|| missing(format!("container not found (\"{container}\")")))?
-        .id;
-    let options = Options::read(query(request));
-    if action == "exec" {
-        let request = cri::ExecRequest {
-            container_id: id.clone(),
-            cmd: options.command,
-            tty: options.tty,
-            stdin: options.stdin,
-            stdout: options.stdout,
-            stderr: options.stderr && !options.tty,
-        };
-        Ok(shared.context.cri.exec(&id, request).await.map_err(failed)?.url)
-    } else {
-        let tty = spec::members(&pod).iter().any(|member| member.container.name == container && member.container.tty == Some(true));
-        let request = cri::AttachRequest {
-            container_id: id.clone(),
-            stdin: options.stdin,
-            tty,
-            stdout: options.stdout,
-            stderr: options.stderr && !tty,
-        };
-        Ok(shared.context.cri.attach(&id, request).await.map_err(failed)?.url)
-    }
 }
 
 #[derive(Default)]
@@ -123,8 +122,8 @@ struct Options {
 }
 
 impl Options {
-    /// The API server sends `input`, `output`, `error`; people send `stdin`, `stdout`, `stderr`.
-    fn read(pairs: Vec<(String, String)>) -> Self {
+    /// The API server sends `input`, `output` and `error`. Other clients send `stdin`, `stdout` and `stderr`.
+    fn parse(pairs: QueryPairs) -> Self {
         let mut options = Self::default();
         for (key, value) in pairs {
             let set = value == "1" || value == "true";
@@ -141,65 +140,92 @@ impl Options {
     }
 }
 
-/// The ID of the pod's newest ready sandbox.
-pub(super) async fn sandbox(shared: &Shared, uid: &str) -> crate::Result<Option<String>> {
-    let filter = cri::PodSandboxFilter {
-        state: Some(cri::PodSandboxStateValue { state: cri::PodSandboxState::SandboxReady as i32 }),
-        label_selector: std::collections::HashMap::from([(labels::POD_UID.to_owned(), uid.to_owned())]),
-        ..Default::default()
-    };
-    let found = shared.context.cri.list_pod_sandbox(uid, cri::ListPodSandboxRequest { filter: Some(filter) }).await?.items;
-    Ok(found.into_iter().max_by_key(|sandbox| sandbox.created_at).map(|sandbox| sandbox.id))
-}
-
-/// Makes the same upgrade request to the runtime, and when both sides agree, copies bytes between them.
-async fn join(request: Request<Incoming>, url: &str, stop: CancellationToken) -> Result<Response<Body>, Refusal> {
-    let bad = |error: &dyn std::fmt::Display| Refusal(StatusCode::BAD_GATEWAY, format!("reach the runtime's stream: {error}\n"));
-    let url: Uri = url.parse().map_err(|error: http::uri::InvalidUri| bad(&error))?;
+/// Sends the client's upgrade request to the runtime's `url`. If the runtime accepts it, relays bytes between the two connections.
+async fn proxy_upgrade(request: Request, url: &str, stop: CancellationToken) -> Result<Response, HttpError> {
+    let bad_gateway =
+        |error: &dyn std::fmt::Display| HttpError(StatusCode::BAD_GATEWAY, format!("failed to open the runtime's stream: {error}\n"));
+    let url: Uri = url.parse().map_err(|error: http::uri::InvalidUri| bad_gateway(&error))?;
     let authority = url.authority().map(ToString::to_string).unwrap_or_default();
-    let stream = connect(&authority).await.map_err(|error| bad(&error))?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| bad(&error))?;
-    // The task ends with the stream, which ends with either side or the kubelet.
-    tokio::spawn(async move {
-        if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "stream to the runtime");
-        }
-    });
-    let mut onward = Request::builder().method(request.method().clone()).uri(url.path_and_query().map_or("/", |path| path.as_str()));
+    let stream = connect(&authority).await.map_err(|error| bad_gateway(&error))?;
+    let mut forwarded = Request::builder().method(request.method().clone()).uri(url.path_and_query().map_or("/", |path| path.as_str()));
     for (name, value) in request.headers() {
         if name != header::HOST && name != header::AUTHORIZATION && name != header::CONTENT_LENGTH {
-            onward = onward.header(name, value);
+            forwarded = forwarded.header(name, value);
         }
     }
-    let onward = onward.header(header::HOST, authority).body(Empty::<Bytes>::new()).map_err(|error| bad(&error))?;
-    let mut response = sender.send_request(onward).await.map_err(|error| bad(&error))?;
+    let forwarded = forwarded.header(header::HOST, authority).body(Body::empty()).map_err(|error| bad_gateway(&error))?;
+    let (mut response, connection) = tricorn_net::send_request(stream, forwarded).await.map_err(|error| bad_gateway(&error))?;
+    // The task ends when the connection is upgraded or closed.
+    connection.detach();
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        let (head, body) = response.into_parts();
-        return Ok(Response::from_parts(head, body.map_err(std::io::Error::other).boxed()));
+        return Ok(response.map(Body::new));
     }
-    let theirs = hyper::upgrade::on(&mut response);
-    spawn_copy(request, async { theirs.await.ok().map(TokioIo::new) }, stop);
-    let (head, _) = response.into_parts();
-    Ok(Response::from_parts(head, super::reply::full(Bytes::new())))
+    let runtime = hyper::upgrade::on(&mut response);
+    spawn_relay(request, async { runtime.await.ok().map(TokioIo::new) }, stop);
+    Ok(response.map(|_| Body::empty()))
 }
 
 pub(super) async fn connect(address: impl ToSocketAddrs) -> std::io::Result<TcpStream> {
-    let stream = tokio::time::timeout(CONNECT_LIMIT, TcpStream::connect(address)).await??;
+    let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
     let _ = stream.set_nodelay(true);
     Ok(stream)
 }
 
-/// Once the request's connection is upgraded, copies bytes between it and the other side, until either ends or the kubelet stops.
-pub(super) fn spawn_copy<S: AsyncRead + AsyncWrite + Send + 'static>(
-    request: Request<Incoming>,
-    other: impl Future<Output = Option<S>> + Send + 'static,
+/// Once the request's connection is upgraded, relays bytes between it and `backend`, until either closes or the kubelet stops.
+pub(super) fn spawn_relay<S: AsyncRead + AsyncWrite + Send + 'static>(
+    request: Request,
+    backend: impl Future<Output = Option<S>> + Send + 'static,
     stop: CancellationToken,
 ) {
     let client = hyper::upgrade::on(request);
     tokio::spawn(stop.run_until_cancelled_owned(async move {
-        let (Ok(client), Some(other)) = tokio::join!(client, other) else { return };
-        if let Err(error) = carry(TokioIo::new(client), other).await {
+        let (Ok(client), Some(backend)) = tokio::join!(client, backend) else { return };
+        if let Err(error) = carry(TokioIo::new(client), backend).await {
             tracing::debug!(%error, "an upgraded connection failed");
         }
     }));
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper_util::service::TowerToHyperService;
+    use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    async fn read_head(stream: &mut BufReader<impl AsyncRead + Unpin>) -> String {
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).await.unwrap() > 0 {}
+        head
+    }
+
+    #[tokio::test]
+    async fn an_upgrade_is_relayed_to_the_runtime_without_the_clients_token() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/exec/ticket", listener.local_addr().unwrap());
+        let router =
+            axum::Router::new().fallback(async move |request: Request| proxy_upgrade(request, &url, CancellationToken::new()).await);
+        let (client, server) = tokio::io::duplex(1024);
+        let kubelet = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(server), TowerToHyperService::new(router));
+        let runtime = async {
+            let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+            let head = read_head(&mut stream).await;
+            assert!(head.starts_with("POST /exec/ticket ") && !head.contains("secret"), "{head}");
+            stream.write_all(b"HTTP/1.1 101 Switching Protocols\r\nconnection: Upgrade\r\nupgrade: SPDY/3.1\r\n\r\n").await.unwrap();
+            let byte = stream.read_u8().await.unwrap();
+            stream.write_u8(byte + 1).await.unwrap();
+        };
+        let client = async {
+            let mut stream = BufReader::new(client);
+            let request = "POST /exec HTTP/1.1\r\nauthorization: Bearer secret\r\nconnection: Upgrade\r\nupgrade: SPDY/3.1\r\n\r\n";
+            stream.write_all(request.as_bytes()).await.unwrap();
+            let head = read_head(&mut stream).await;
+            assert!(head.starts_with("HTTP/1.1 101 ") && head.contains("upgrade: SPDY/3.1") && !head.contains("content-length"), "{head}");
+            stream.write_u8(1).await.unwrap();
+            assert_eq!(stream.read_u8().await.unwrap(), 2);
+        };
+        let all = async { tokio::join!(kubelet.with_upgrades(), runtime, client).0 };
+        tokio::time::timeout(Duration::from_secs(10), all).await.unwrap().unwrap();
+    }
 }

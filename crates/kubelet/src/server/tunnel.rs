@@ -3,51 +3,40 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use bytes::Bytes;
-use http::{HeaderValue, Request, Response, StatusCode, header};
-use hyper::body::Incoming;
-use tokio_util::sync::CancellationToken;
+use axum::extract::{Path, Request, State};
+use axum::response::{IntoResponse, Response};
+use http::{StatusCode, header};
 use tricorn_proto::cri;
 
-use super::Shared;
-use super::reply::{Body, full, text};
-use super::stream::{connect, sandbox, spawn_copy};
-use crate::manager;
+use super::ServerState;
+use super::error::HttpError;
+use super::stream::{connect, spawn_relay};
 use crate::pod::spec;
+use crate::pod_manager;
 
-/// Answers 101, or 502 with the cause. Never 404, by which the API server recognizes a kubelet that has no tunnels.
+/// Responds with 101, or with 502 and the cause. Never with 404, by which the API server recognizes a kubelet that has no tunnels.
 pub(super) async fn open(
-    shared: &Shared,
-    [namespace, name, port]: [&str; 3],
-    request: Request<Incoming>,
-    stop: CancellationToken,
-) -> Response<Body> {
-    let Ok(port) = port.parse() else { return text(StatusCode::BAD_REQUEST, format!("{port:?} is not a port")) };
-    let connected = async {
-        let address = SocketAddr::new(pod_address(shared, namespace, name).await?, port);
-        connect(address).await.map_err(|error| error.to_string())
-    };
-    let pod = match connected.await {
-        Ok(pod) => pod,
-        Err(cause) => return text(StatusCode::BAD_GATEWAY, cause),
-    };
-    spawn_copy(request, async { Some(pod) }, stop);
-    let mut response = Response::new(full(Bytes::new()));
-    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-    response.headers_mut().insert(header::UPGRADE, HeaderValue::from_static("tcp"));
-    response
+    State(state): State<ServerState>,
+    Path((namespace, name, port)): Path<(String, String, String)>,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let port = port.parse().map_err(|_| HttpError(StatusCode::BAD_REQUEST, format!("\"{port}\" is not a port")))?;
+    let bad_gateway = |cause| HttpError(StatusCode::BAD_GATEWAY, cause);
+    let address = SocketAddr::new(pod_address(&state, &namespace, &name).await.map_err(bad_gateway)?, port);
+    let pod = connect(address).await.map_err(|error| bad_gateway(error.to_string()))?;
+    spawn_relay(request, async { Some(pod) }, state.stop);
+    Ok((StatusCode::SWITCHING_PROTOCOLS, [(header::CONNECTION, "Upgrade"), (header::UPGRADE, "tcp")]).into_response())
 }
 
 /// The address comes from the runtime. One from the pod's status would let its writer reach whatever this node reaches.
-async fn pod_address(shared: &Shared, namespace: &str, name: &str) -> Result<IpAddr, String> {
-    let not_running = || format!("pod {namespace}/{name} is not running on node {}", shared.context.config.node_name);
-    let pod = manager::find(&shared.pods, namespace, name).ok_or_else(not_running)?;
-    let id = sandbox(shared, spec::uid(&pod)).await.map_err(|error| error.to_string())?.ok_or_else(not_running)?;
+async fn pod_address(state: &ServerState, namespace: &str, name: &str) -> Result<IpAddr, String> {
+    let not_running = || format!("pod {namespace}/{name} is not running on node {}", state.context.config.node_name);
+    let pod = pod_manager::find(&state.pods, namespace, name).ok_or_else(not_running)?;
+    let id = state.ready_sandbox(spec::uid(&pod)).await.map_err(|error| error.to_string())?.ok_or_else(not_running)?;
     if spec::host_network(&pod) {
-        return Ok(shared.context.config.node_ip);
+        return Ok(state.context.config.node_ip);
     }
     let request = cri::PodSandboxStatusRequest { pod_sandbox_id: id.clone(), verbose: false };
-    let answer = shared.context.cri.pod_sandbox_status(&id, request).await.map_err(|error| error.to_string())?;
-    answer.status.and_then(|status| status.network?.ip.parse().ok()).ok_or_else(not_running)
+    let response = state.context.cri.pod_sandbox_status(&id, request).await.map_err(|error| error.to_string())?;
+    response.status.and_then(|status| status.network?.ip.parse().ok()).ok_or_else(not_running)
 }

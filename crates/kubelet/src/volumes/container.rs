@@ -9,7 +9,7 @@ use tricorn_proto::cri;
 use super::{MountedVolume, MountedVolumes, VolumeKind, atomic, subpath};
 use crate::error::{Error, Result};
 use crate::pod::env;
-use crate::room::Room;
+use crate::size_limit::SizeLimit;
 
 /// Files that the kubelet or the runtime mounts into containers, beside the termination log.
 const IMPLICIT_FILES: [&str; 3] = ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
@@ -90,7 +90,7 @@ fn sub_path(mount: &VolumeMount, environment: &BTreeMap<String, String>) -> Resu
             if let Some(variable) = variables.find(|variable| environment.get(*variable).is_none_or(String::is_empty)) {
                 return Err(Error::Invalid(format!("missing value for {variable}")));
             }
-            env::expand(expression, environment, &mut { Room::SUB_PATH }).map_err(Error::Invalid)?
+            env::expand(expression, environment, &mut { SizeLimit::SUB_PATH }).map_err(Error::Invalid)?
         }
     };
     let path = PathBuf::from(path);

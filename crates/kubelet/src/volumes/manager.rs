@@ -13,9 +13,9 @@ use super::plugins::{self, FAILED_MOUNT, SetUp, set_up_failed, type_name};
 use super::{MountedVolumes, blocking, mount, remove_tree, subpath};
 use crate::config::KubeletConfig;
 use crate::error::{Error, Result};
-use crate::pod::env::Facts;
+use crate::pod::env::DownwardValues;
 use crate::pod::spec;
-use crate::room::Room;
+use crate::size_limit::SizeLimit;
 
 /// The volumes of all pods on the node. Calls for one pod must not overlap: its worker makes them.
 pub struct VolumeManager {
@@ -43,10 +43,10 @@ impl VolumeManager {
         &self,
         pod: &Pod,
         objects: &dyn Objects,
-        facts: &Facts,
+        downward_values: &DownwardValues,
         warn: &(dyn Fn(&str, String) + Sync),
     ) -> Result<MountedVolumes> {
-        let (mut results, mut size_limit, used) = (Vec::new(), Room::FILES, usage(pod));
+        let (mut results, mut size_limit, used) = (Vec::new(), SizeLimit::FILES, usage(pod));
         let volumes_dir = self.pods_dir.join(spec::uid(pod)).join("volumes");
         for volume in pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default() {
             if !used.mounted.contains(&volume.name) && !used.devices.contains(&volume.name) {
@@ -62,7 +62,7 @@ impl VolumeManager {
                         client: &self.client,
                         claims: &self.claims,
                         objects,
-                        facts,
+                        downward_values,
                         size_limit: &mut size_limit,
                         warn,
                     };
@@ -115,9 +115,9 @@ pub(super) struct Usage {
 
 pub(super) fn usage(pod: &Pod) -> Usage {
     let mut usage = Usage::default();
-    for member in spec::members(pod) {
-        usage.mounted.extend(member.container.volume_mounts.iter().flatten().map(|mount| mount.name.clone()));
-        usage.devices.extend(member.container.volume_devices.iter().flatten().map(|device| device.name.clone()));
+    for pod_container in spec::all_containers(pod) {
+        usage.mounted.extend(pod_container.container.volume_mounts.iter().flatten().map(|mount| mount.name.clone()));
+        usage.devices.extend(pod_container.container.volume_devices.iter().flatten().map(|device| device.name.clone()));
     }
     usage
 }

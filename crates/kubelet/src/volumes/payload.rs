@@ -8,9 +8,9 @@ use k8s_openapi::api::core::v1::{
 
 use super::atomic::{File, Files};
 use super::ownership::FsGroup;
-use crate::pod::env::{self, Facts};
+use crate::pod::env::{self, DownwardValues};
 use crate::pod::{resources, spec};
-use crate::room::Room;
+use crate::size_limit::SizeLimit;
 
 const DEFAULT_MODE: i32 = 0o644;
 /// The space that the smallest file takes.
@@ -43,9 +43,15 @@ pub fn secret_data(secret: Secret) -> Data {
 }
 
 /// The files of a volume of one of these types.
-pub(super) async fn files(pod: &Pod, volume: &Volume, objects: &dyn Objects, facts: &Facts, room: &mut Room) -> Result<Files, String> {
-    let projector = Projector { pod, objects, facts };
-    let mut out = Payload { files: Files::new(), room };
+pub(super) async fn files(
+    pod: &Pod,
+    volume: &Volume,
+    objects: &dyn Objects,
+    downward_values: &DownwardValues,
+    size_limit: &mut SizeLimit,
+) -> Result<Files, String> {
+    let projector = Projector { pod, objects, downward_values };
+    let mut out = Payload { files: Files::new(), size_limit };
     if let Some(source) = &volume.config_map {
         let mode = source.default_mode.unwrap_or(DEFAULT_MODE);
         projector.config_map(&source.name, source.items.as_deref(), source.optional, mode, &mut out).await?;
@@ -68,12 +74,12 @@ pub(super) async fn files(pod: &Pod, volume: &Volume, objects: &dyn Objects, fac
 /// A volume's files so far.
 struct Payload<'a> {
     files: Files,
-    room: &'a mut Room,
+    size_limit: &'a mut SizeLimit,
 }
 
 impl Payload<'_> {
     fn add(&mut self, path: String, file: File) -> Result<(), String> {
-        self.room.take(file.bytes.len().max(PAGE_BYTES))?;
+        self.size_limit.take(file.bytes.len().max(PAGE_BYTES))?;
         // The API takes `./name`, too.
         self.files.insert(path.split('/').filter(|part| !["", "."].contains(part)).collect::<Vec<_>>().join("/"), file);
         Ok(())
@@ -83,7 +89,7 @@ impl Payload<'_> {
 struct Projector<'a> {
     pod: &'a Pod,
     objects: &'a dyn Objects,
-    facts: &'a Facts,
+    downward_values: &'a DownwardValues,
 }
 
 impl Projector<'_> {
@@ -122,13 +128,20 @@ impl Projector<'_> {
     fn downward<'f>(&self, items: impl Iterator<Item = &'f DownwardAPIVolumeFile>, mode: i32, out: &mut Payload<'_>) -> Result<(), String> {
         for item in items {
             let text = if let Some(reference) = &item.field_ref {
-                env::field(self.pod, &reference.field_path, self.facts)?
+                env::field(self.pod, &reference.field_path, self.downward_values)?
             } else if let Some(reference) = &item.resource_field_ref {
                 let name = reference.container_name.as_deref().unwrap_or_default();
-                let members = spec::members(self.pod);
-                let member =
-                    members.iter().find(|member| member.container.name == name).ok_or_else(|| format!("container {name} not found"))?;
-                env::resource(&member.container, &reference.resource, reference.divisor.as_ref().map(resources::milli), self.facts)?
+                let pod_containers = spec::all_containers(self.pod);
+                let pod_container = pod_containers
+                    .iter()
+                    .find(|pod_container| pod_container.container.name == name)
+                    .ok_or_else(|| format!("container {name} not found"))?;
+                env::resource(
+                    &pod_container.container,
+                    &reference.resource,
+                    reference.divisor.as_ref().map(resources::milli),
+                    self.downward_values,
+                )?
             } else {
                 continue;
             };
@@ -208,7 +221,7 @@ mod tests {
     #[test]
     fn a_key_under_many_paths_hits_the_size_limit() {
         let items: Vec<_> = (0..200).map(|n| KeyToPath { key: "k".into(), path: n.to_string(), mode: None }).collect();
-        let mut out = Payload { files: Files::new(), room: &mut { Room::FILES } };
+        let mut out = Payload { files: Files::new(), size_limit: &mut { SizeLimit::FILES } };
         let refused = select(Data::from([("k".into(), vec![0; 1 << 20])]), Some(&items), None, DEFAULT_MODE, "secret", &mut out);
         assert!(refused.is_err_and(|why| why.ends_with("more than 128 MiB")));
         assert_eq!(out.files.len(), 128);

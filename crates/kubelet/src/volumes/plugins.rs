@@ -13,8 +13,8 @@ use k8s_openapi::api::core::v1::{Pod, Volume};
 use super::MountedVolume;
 use super::claims::Claims;
 use super::payload::Objects;
-use crate::pod::env::Facts;
-use crate::room::Room;
+use crate::pod::env::DownwardValues;
+use crate::size_limit::SizeLimit;
 
 /// Sets up one type of volume. There is no teardown method: a plugin keeps all its state in its [`SetUp::directory`], which the manager
 /// unmounts and removes, also for a pod whose spec is no longer known.
@@ -51,9 +51,9 @@ pub(super) struct SetUp<'a> {
     pub client: &'a kube::Client,
     pub claims: &'a Claims,
     pub objects: &'a dyn Objects,
-    pub facts: &'a Facts,
+    pub downward_values: &'a DownwardValues,
     /// The bytes that the pod's projected files may still take.
-    pub size_limit: &'a mut Room,
+    pub size_limit: &'a mut SizeLimit,
     /// Records a warning event with a reason and a message.
     pub warn: &'a (dyn Fn(&str, String) + Sync),
 }

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::objects::ApiObjects;
+use crate::object_cache::ObjectCache;
 use crate::volumes::testing::{bind, mode_and_group, names, private_mounts, read, write};
 use crate::volumes::{VolumeKind, container, set_mode};
 
@@ -53,8 +53,8 @@ impl Fixture {
 
     async fn set_up(&self, pod: &Pod) -> Result<MountedVolumes, String> {
         let warn = |reason: &str, message| self.events.lock().push(format!("{reason}: {message}"));
-        let objects = ApiObjects::new(self.manager.client.clone());
-        self.manager.set_up(pod, &objects, &Facts::default(), &warn).await.map_err(|error| error.to_string())
+        let objects = ObjectCache::new(self.manager.client.clone());
+        self.manager.set_up(pod, &objects, &DownwardValues::default(), &warn).await.map_err(|error| error.to_string())
     }
 
     async fn assert_refused(&self, pod: &Pod, cause: &str) {

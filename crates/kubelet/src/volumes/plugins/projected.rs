@@ -43,7 +43,7 @@ impl Plugin for Projected {
         let path = request.directory.clone();
         let had_files = atomic::is_written(&path);
         let group = FsGroup::of(request.pod).map(|group| group.gid);
-        let files = payload::files(request.pod, request.volume, request.objects, request.facts, request.size_limit).await;
+        let files = payload::files(request.pod, request.volume, request.objects, request.downward_values, request.size_limit).await;
         let written =
             files.and_then(|files| self.write(&path, &files, group).map_err(|error| Error::io("write", &path)(error).to_string()));
         match written.map_err(|cause| set_up_failed(&request.volume.name, cause)) {

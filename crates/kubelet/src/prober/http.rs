@@ -5,14 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{StatusCode, header};
 use http_body_util::{BodyExt, Empty, Limited};
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use url::{Position, Url};
 
-use super::action::{OUTPUT_LIMIT_BYTES, connect};
+use super::action::{MAX_OUTPUT_BYTES, connect};
 
 /// Requests of one probe, the first included.
-const REQUESTS_LIMIT: usize = 10;
+const MAX_REQUESTS: usize = 10;
 
 /// A request with everything resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,7 +28,7 @@ impl HttpGet {
     /// The status of the last response. That is a redirect only if it was not followed.
     pub async fn send(&self) -> Result<StatusCode, String> {
         let mut request = self.clone();
-        for _ in 0..REQUESTS_LIMIT {
+        for _ in 0..MAX_REQUESTS {
             let response = request.send_once().await.map_err(|error| format!("Get \"{}\": {error}", request.url))?;
             let location = response.headers.get(header::LOCATION).filter(|_| matches!(response.status.as_u16(), 301..=303 | 307 | 308));
             let Some(location) = location.map(|value| String::from_utf8_lossy(value.as_bytes())) else { return Ok(response.status) };
@@ -43,7 +42,7 @@ impl HttpGet {
                 request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case("host"));
             }
         }
-        Err(format!("Get \"{}\": stopped after {REQUESTS_LIMIT} redirects", self.url))
+        Err(format!("Get \"{}\": stopped after {MAX_REQUESTS} redirects", self.url))
     }
 
     async fn send_once(&self) -> Result<http::response::Parts, Box<dyn std::error::Error + Send + Sync>> {
@@ -72,15 +71,14 @@ impl HttpGet {
             |name: &str, value: &str| value.is_empty() && ["accept", "user-agent"].iter().any(|known| name.eq_ignore_ascii_case(known));
         for (name, value) in missing.chain(self.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()))) {
             if !is_off(name, value) {
-                // As text it would have to be ASCII.
+                // Passed as bytes, because a `&str` value must be ASCII.
                 request = request.header(name, value.as_bytes());
             }
         }
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        let _connection = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(connection));
-        let (response, body) = sender.send_request(request.body(Empty::<Bytes>::new())?).await?.into_parts();
+        let (response, _connection) = tricorn_net::send_request(stream, request.body(Empty::<Bytes>::new())?).await?;
+        let (response, body) = response.into_parts();
         // The body is read so that the server sees no broken pipe. Only the status counts.
-        let _ = Limited::new(body, OUTPUT_LIMIT_BYTES).collect().await;
+        let _ = Limited::new(body, MAX_OUTPUT_BYTES).collect().await;
         Ok(response)
     }
 }

@@ -1,4 +1,4 @@
-//! Probes: actions against a container, repeated, and what their outcomes come to.
+//! The prober: runs a container's startup, liveness and readiness probes, and applies their thresholds.
 
 pub mod action;
 pub mod http;
@@ -14,19 +14,19 @@ use tokio::time::Instant;
 use crate::cri::Cri;
 use action::Action;
 
-/// What a probe decides on.
+/// The type of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// Whether the container has come up; the others wait for it.
+    /// Whether the container has started. The other probes wait for it.
     Startup,
-    /// Whether the container is to be restarted.
+    /// Whether the container needs a restart.
     Liveness,
-    /// Whether the container takes traffic.
+    /// Whether the container should receive traffic.
     Readiness,
 }
 
 impl Kind {
-    /// As events name it.
+    /// The name that events use.
     pub fn title(self) -> &'static str {
         match self {
             Self::Startup => "Startup",
@@ -36,13 +36,13 @@ impl Kind {
     }
 }
 
-/// Counts outcomes until enough of one kind came in a row. Pure.
+/// Applies a probe's success and failure thresholds to its consecutive outcomes. Pure.
 #[derive(Debug, Clone)]
 pub struct Tracker {
     success_threshold: i32,
     failure_threshold: i32,
     last: Option<bool>,
-    run: i32,
+    streak: i32,
     decided: Option<bool>,
 }
 
@@ -53,17 +53,17 @@ impl Tracker {
             success_threshold: probe.success_threshold.unwrap_or(1).max(1),
             failure_threshold: probe.failure_threshold.unwrap_or(3).max(1),
             last: None,
-            run: 0,
+            streak: 0,
             decided: None,
         }
     }
 
-    /// Takes an outcome; answers with the decision when it changed.
+    /// Records an outcome, and returns the probe's result if that changed.
     pub fn observe(&mut self, outcome: bool) -> Option<bool> {
-        self.run = if self.last == Some(outcome) { self.run.saturating_add(1) } else { 1 };
+        self.streak = if self.last == Some(outcome) { self.streak.saturating_add(1) } else { 1 };
         self.last = Some(outcome);
         let threshold = if outcome { self.success_threshold } else { self.failure_threshold };
-        if self.run < threshold || self.decided == Some(outcome) {
+        if self.streak < threshold || self.decided == Some(outcome) {
             return None;
         }
         self.decided = Some(outcome);
@@ -71,7 +71,7 @@ impl Tracker {
     }
 }
 
-/// What a probe tells its pod's worker.
+/// A prober's message to its pod worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
     /// The runtime's id of the container.
@@ -80,11 +80,11 @@ pub struct Report {
     pub container: String,
     /// Which probe.
     pub kind: Kind,
-    /// A new decision, if this outcome made one.
+    /// The probe's new result, if this outcome reached a threshold.
     pub decision: Option<bool>,
-    /// That the probe "failed" or "errored" this time, and why.
+    /// "failed: CAUSE" or "errored: CAUSE", if this attempt did not succeed.
     pub failure: Option<String>,
-    /// What is doubtful about a success.
+    /// The warning that came with a success.
     pub warning: Option<String>,
 }
 
@@ -104,7 +104,7 @@ pub struct Prober {
     pub address: IpAddr,
     /// When the container started.
     pub started: Timestamp,
-    /// Where reports go.
+    /// The channel to the pod worker.
     pub reports: mpsc::Sender<Report>,
 }
 
@@ -113,11 +113,11 @@ fn seconds(value: Option<i32>, otherwise: u64) -> Duration {
 }
 
 impl Prober {
-    /// Probes until the startup probe has decided, or until aborted.
+    /// Probes until the task is aborted. A startup probe ends when it has a result.
     pub async fn run(self) {
         let mut tracker = Tracker::new(&self.probe);
         let period = seconds(self.probe.period_seconds, 10);
-        let limit = seconds(self.probe.timeout_seconds, 1);
+        let timeout = seconds(self.probe.timeout_seconds, 1);
         let age = Duration::try_from(Timestamp::now().duration_since(self.started)).unwrap_or_default();
         let mut next = Instant::now() + seconds(self.probe.initial_delay_seconds, 0).saturating_sub(age);
         let action = Action::of_probe(&self.probe, &self.container, self.address);
@@ -125,13 +125,13 @@ impl Prober {
             tokio::time::sleep_until(next).await;
             next = (next + period).max(Instant::now());
             let outcome = match &action {
-                Ok(action) => action.try_run(&self.cri, &self.container_id, limit).await,
+                Ok(action) => action.try_run(&self.cri, &self.container_id, timeout).await,
                 Err(error) => Ok(Err(error.clone())),
             };
             let warning = outcome.as_ref().ok().and_then(|outcome| outcome.clone().ok()).flatten();
             let (decision, failure) = match outcome {
                 Ok(outcome) => (tracker.observe(outcome.is_ok()), outcome.err().map(|why| format!("failed: {why}"))),
-                // Else a restart of containerd would have healthy containers killed.
+                // A runtime error is no probe failure. Otherwise a restart of containerd would get healthy containers killed.
                 Err(error) => (None, Some(format!("errored: {error}"))),
             };
             let report = Report {
@@ -168,16 +168,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_runtime_that_is_away_decides_nothing() {
+    async fn a_runtime_error_is_not_a_probe_failure() {
         let probe = serde_json::json!({"exec": {"command": ["test", "$(A)"]}, "failureThreshold": 1});
         let container = serde_json::json!({"name": "c", "env": [{"name": "A", "value": "a"}]});
         let (probe, container) = (serde_json::from_value(probe).unwrap(), serde_json::from_value(container).unwrap());
-        let (address, (reports, mut told)) = (IpAddr::from([127, 0, 0, 1]), mpsc::channel(1));
+        let (address, (reports, mut received)) = (IpAddr::from([127, 0, 0, 1]), mpsc::channel(1));
         assert_eq!(Action::of_probe(&probe, &container, address), Ok(Action::Exec(vec!["test".into(), "a".into()])));
         let (cri, started) = (Cri::new("/nonexistent".as_ref()), Timestamp::now());
         let prober = Prober { cri, container_id: "id".into(), container, kind: Kind::Liveness, probe, address, started, reports };
         let _probing = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(prober.run()));
-        let report = told.recv().await.unwrap();
+        let report = received.recv().await.unwrap();
         assert!(report.decision.is_none() && report.failure.as_ref().unwrap().starts_with("errored"), "{report:?}");
     }
 }

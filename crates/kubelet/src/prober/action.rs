@@ -1,4 +1,4 @@
-//! What probes and hooks do: run a command in the container, ask over HTTP, TCP or gRPC, or sleep.
+//! The handlers of probes and lifecycle hooks: exec, HTTP, TCP, gRPC and sleep.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -6,20 +6,23 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, LifecycleHandler, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use tokio::net::TcpStream;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
 
 use super::http::HttpGet;
 use crate::cri::Cri;
 use crate::pod::env::expand;
 use crate::pod::status::named_port;
-use crate::room::Room;
+use crate::size_limit::SizeLimit;
 
 /// Output of a probe that is kept for its event.
-pub(super) const OUTPUT_LIMIT_BYTES: usize = 10 << 10;
+pub(super) const MAX_OUTPUT_BYTES: usize = 10 << 10;
 
-/// How an action went: a success, perhaps with a warning, or a failure with its cause.
+/// The outcome of an action: a success, perhaps with a warning, or a failure with its cause.
 pub type Outcome = Result<Option<String>, String>;
 
-/// One action, with everything resolved.
+/// One action, with its ports, addresses and variables resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Run a command in the container.
@@ -30,7 +33,7 @@ pub enum Action {
     HttpHook(HttpGet),
     /// Open a connection.
     Tcp(String),
-    /// Ask the gRPC health service.
+    /// Call the gRPC health service.
     Grpc {
         /// Where to connect.
         address: SocketAddr,
@@ -46,9 +49,10 @@ fn port(container: &Container, port: &IntOrString) -> Result<u16, String> {
         IntOrString::Int(number) => Some(*number),
         IntOrString::String(name) => named_port(container, name).or_else(|| name.parse().ok()),
     };
-    match number.map(u16::try_from) {
-        Some(Ok(number)) if number > 0 => Ok(number),
-        _ => Err(format!("invalid port {port:?}")),
+    match (number.map(u16::try_from), port) {
+        (Some(Ok(number)), _) if number > 0 => Ok(number),
+        (_, IntOrString::Int(number)) => Err(format!("invalid port {number}")),
+        (_, IntOrString::String(name)) => Err(format!("invalid port \"{name}\"")),
     }
 }
 
@@ -65,7 +69,7 @@ fn http(get: &HTTPGetAction, container: &Container, address: IpAddr, user_agent:
     Ok(HttpGet { url: url.parse().map_err(|error| format!("invalid URL {url:?}: {error}"))?, headers, user_agent })
 }
 
-fn judge(status: http::StatusCode) -> Outcome {
+fn outcome_of_status(status: http::StatusCode) -> Outcome {
     match status.as_u16() {
         200..300 => Ok(None),
         code @ 300..400 => Ok(Some(format!("Probe terminated redirects at statuscode {code}: only those to the same host are followed"))),
@@ -77,10 +81,10 @@ impl Action {
     /// A probe's action.
     pub fn of_probe(probe: &Probe, container: &Container, address: IpAddr) -> Result<Self, String> {
         if let Some(exec) = &probe.exec {
-            // As upstream, only variables whose values stand in the pod.
+            // As upstream, only variables with literal values are expanded.
             let known = container.env.iter().flatten().map(|one| (one.name.clone(), one.value.clone().unwrap_or_default())).collect();
-            let mut room = Room::COMMAND;
-            exec.command.iter().flatten().map(|word| expand(word, &known, &mut room)).collect::<Result<_, _>>().map(Self::Exec)
+            let mut size_limit = SizeLimit::COMMAND;
+            exec.command.iter().flatten().map(|word| expand(word, &known, &mut size_limit)).collect::<Result<_, _>>().map(Self::Exec)
         } else if let Some(get) = &probe.http_get {
             http(get, container, address, "kube-probe/1.36").map(Self::HttpProbe)
         } else if let Some(socket) = &probe.tcp_socket {
@@ -107,16 +111,16 @@ impl Action {
         }
     }
 
-    /// Runs it; an error says in what way it failed.
-    pub async fn run(&self, cri: &Cri, container_id: &str, limit: Duration) -> Result<(), String> {
-        self.try_run(cri, container_id, limit).await.map_err(|error| error.to_string())?.map(drop)
+    /// Runs the action. An error is the cause of its failure.
+    pub async fn run(&self, cri: &Cri, container_id: &str, timeout: Duration) -> Result<(), String> {
+        self.try_run(cri, container_id, timeout).await.map_err(|error| error.to_string())?.map(drop)
     }
 
-    /// The same, but an error of the runtime is told apart: it says nothing of the container.
-    pub async fn try_run(&self, cri: &Cri, container_id: &str, limit: Duration) -> crate::Result<Outcome> {
+    /// Like [`Action::run`], but returns a runtime error separately, since that says nothing about the container's health.
+    pub async fn try_run(&self, cri: &Cri, container_id: &str, timeout: Duration) -> crate::Result<Outcome> {
         let network = async {
             Ok(match self {
-                Self::HttpProbe(get) => get.send().await.and_then(judge),
+                Self::HttpProbe(get) => get.send().await.and_then(outcome_of_status),
                 Self::HttpHook(get) => get.send().await.map(|_| None),
                 Self::Tcp(address) => connect(address).await.map(|_| None),
                 Self::Grpc { address, service } => grpc(*address, service).await.map(|()| None),
@@ -124,11 +128,11 @@ impl Action {
                     tokio::time::sleep(*duration).await;
                     Ok(None)
                 }
-                Self::Exec(command) => exec(cri, container_id, command, limit).await?.map(|()| None),
+                Self::Exec(command) => exec(cri, container_id, command, timeout).await?.map(|()| None),
             })
         };
-        // A command's time is the runtime's to keep; it kills the process.
-        let outer = if matches!(self, Self::Exec(_)) { limit + Duration::from_secs(15) } else { limit };
+        // For exec the runtime enforces the timeout, because it can kill the process.
+        let outer = if matches!(self, Self::Exec(_)) { timeout + Duration::from_secs(15) } else { timeout };
         match tokio::time::timeout(outer, network).await {
             Ok(result) => result,
             Err(_) => Ok(Err(match self {
@@ -137,32 +141,32 @@ impl Action {
                 }
                 Self::Tcp(address) => format!("dial tcp {address}: i/o timeout"),
                 Self::Grpc { address, .. } => {
-                    format!("timeout: failed to connect service \"{address}\" within {limit:?}: context deadline exceeded")
+                    format!("timeout: failed to connect service \"{address}\" within {timeout:?}: context deadline exceeded")
                 }
-                _ => format!("timed out after {limit:?}"),
+                _ => format!("timed out after {timeout:?}"),
             })),
         }
     }
 }
 
-async fn exec(cri: &Cri, container_id: &str, command: &[String], limit: Duration) -> crate::Result<Result<(), String>> {
-    let timed_out = || Err(format!("command timed out: \"{}\" timed out after {limit:?}", command.join(" ")));
-    Ok(match cri.exec_sync(container_id, command, limit).await {
-        Ok(answer) if answer.exit_code == 0 => Ok(()),
-        Ok(answer) => {
-            let mut output = answer.stdout.to_vec();
-            output.extend_from_slice(&answer.stderr);
-            output.truncate(OUTPUT_LIMIT_BYTES);
+async fn exec(cri: &Cri, container_id: &str, command: &[String], timeout: Duration) -> crate::Result<Result<(), String>> {
+    let timed_out = || Err(format!("command timed out: \"{}\" timed out after {timeout:?}", command.join(" ")));
+    Ok(match cri.exec_sync(container_id, command, timeout).await {
+        Ok(response) if response.exit_code == 0 => Ok(()),
+        Ok(response) => {
+            let mut output = response.stdout.to_vec();
+            output.extend_from_slice(&response.stderr);
+            output.truncate(MAX_OUTPUT_BYTES);
             Err(String::from_utf8_lossy(&output).into_owned())
         }
         Err(crate::Error::Runtime { status, .. }) if status.code() == tonic::Code::DeadlineExceeded => timed_out(),
-        // The runtime kills the command alone, and waits for the output of its children.
-        Err(crate::Error::Deadline { .. }) => timed_out(),
+        // The runtime kills only the command itself, and then waits until its children close their output.
+        Err(crate::Error::Timeout { .. }) => timed_out(),
         Err(error) => return Err(error),
     })
 }
 
-/// A connection, or an error in the words of Go's net package.
+/// Connects to `address`. Errors are worded as by Go's `net` package, as in upstream's events.
 pub(super) async fn connect(address: &str) -> Result<TcpStream, String> {
     TcpStream::connect(address).await.map_err(|error| {
         let why = match error.kind() {
@@ -175,32 +179,32 @@ pub(super) async fn connect(address: &str) -> Result<TcpStream, String> {
     })
 }
 
-/// The two messages of the standard health service.
-#[derive(Clone, PartialEq, prost::Message)]
-struct HealthCheckRequest {
-    #[prost(string, tag = "1")]
-    service: String,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct HealthCheckResponse {
-    #[prost(int32, tag = "1")]
-    status: i32,
-}
-
-const SERVING: i32 = 1;
-
 async fn grpc(address: SocketAddr, service: &str) -> Result<(), String> {
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}")).map_err(|error| error.to_string())?;
     let channel = endpoint.connect().await.map_err(|error| format!("error: failed to connect service \"{address}\": {error}"))?;
-    let mut client = tonic::client::Grpc::new(channel);
-    client.ready().await.map_err(|error| error.to_string())?;
-    let codec = tonic_prost::ProstCodec::<HealthCheckRequest, HealthCheckResponse>::default();
-    let path = http::uri::PathAndQuery::from_static("/grpc.health.v1.Health/Check");
-    let request = tonic::Request::new(HealthCheckRequest { service: service.to_owned() });
-    let answer = client.unary(request, path, codec).await.map_err(|status| format!("error: health rpc failed: {}", status.message()))?;
-    match answer.into_inner().status {
-        SERVING => Ok(()),
-        status => Err(format!("service unhealthy (responded with \"{status}\")")),
+    let response = HealthClient::new(channel).check(HealthCheckRequest { service: service.to_owned() }).await;
+    match response.map_err(|status| format!("error: health rpc failed: {}", status.message()))?.into_inner().status() {
+        ServingStatus::Serving => Ok(()),
+        status => Err(format!("service unhealthy (responded with \"{}\")", status.as_str_name())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::transport::Server;
+    use tonic::transport::server::TcpIncoming;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_grpc_probe_succeeds_only_for_a_serving_service() {
+        let (reporter, health) = tonic_health::server::health_reporter();
+        reporter.set_service_status("down", tonic_health::ServingStatus::NotServing).await;
+        let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = incoming.local_addr().unwrap();
+        let _server = tokio::task::JoinSet::from_iter([Server::builder().add_service(health).serve_with_incoming(incoming)]);
+        assert_eq!(grpc(address, "").await, Ok(()));
+        assert_eq!(grpc(address, "down").await.unwrap_err(), "service unhealthy (responded with \"NOT_SERVING\")");
+        assert!(grpc(address, "unknown").await.unwrap_err().starts_with("error: health rpc failed"));
     }
 }

@@ -1,5 +1,4 @@
-//! ConfigMaps, Secrets and tokens from the API, remembered as long as a pod of the node uses them: a container can be started again while
-//! no server answers.
+//! A cache of the ConfigMaps, Secrets and tokens that the node's pods use, so that containers can restart while the API is unavailable.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -14,22 +13,22 @@ use parking_lot::Mutex;
 use crate::pod::spec;
 use crate::volumes::payload::Objects;
 
-/// How long an object is used without asking again.
-pub const FRESH: Duration = Duration::from_secs(20);
+/// How long a cached object is used before it is fetched again.
+pub const CACHE_TTL: Duration = Duration::from_secs(20);
 /// A token older than this is replaced whatever its lifetime.
-const TOKEN_AGE_MOST: Duration = Duration::from_hours(24);
+const MAX_TOKEN_AGE: Duration = Duration::from_hours(24);
 
-type Cache<T> = Mutex<HashMap<(String, String), Kept<T>>>;
+type Cache<T> = Mutex<HashMap<(String, String), CacheEntry<T>>>;
 
-/// What the API last said of a name.
-struct Kept<T> {
-    asked: Instant,
+/// The last response for one object, which is `None` if the object did not exist.
+struct CacheEntry<T> {
+    fetched: Instant,
     object: Option<T>,
-    /// UIDs of pods.
+    /// The UIDs of the pods that use it.
     users: HashSet<String>,
 }
 
-impl<T: Clone> Kept<T> {
+impl<T: Clone> CacheEntry<T> {
     fn for_pod(&mut self, pod: &Pod) -> Option<T> {
         self.users.insert(spec::uid(pod).to_owned());
         self.object.clone()
@@ -38,34 +37,34 @@ impl<T: Clone> Kept<T> {
 
 struct Token {
     text: String,
-    made: Timestamp,
+    issued: Timestamp,
 }
 
-/// Objects of the API, with a memory.
-pub struct ApiObjects {
+/// Fetches objects from the API, and caches each as long as a pod uses it.
+pub struct ObjectCache {
     client: kube::Client,
     config_maps: Cache<ConfigMap>,
     secrets: Cache<Secret>,
     tokens: Mutex<HashMap<(String, String, i64), Token>>,
 }
 
-impl ApiObjects {
-    /// Asks through this client.
+impl ObjectCache {
+    /// An empty cache.
     pub fn new(client: kube::Client) -> Self {
         Self { client, config_maps: Mutex::default(), secrets: Mutex::default(), tokens: Mutex::default() }
     }
 
-    /// Forgets what only pods have used that are gone.
-    pub fn forget(&self, is_there: impl Fn(&str) -> bool) {
-        fn sweep<T>(cache: &Cache<T>, is_there: &impl Fn(&str) -> bool) {
-            cache.lock().retain(|_, kept| {
-                kept.users.retain(|uid| is_there(uid));
-                !kept.users.is_empty()
+    /// Evicts the entries that no existing pod uses. `pod_exists` gets a pod's UID.
+    pub fn evict_unused(&self, pod_exists: impl Fn(&str) -> bool) {
+        fn sweep<T>(cache: &Cache<T>, pod_exists: &impl Fn(&str) -> bool) {
+            cache.lock().retain(|_, entry| {
+                entry.users.retain(|uid| pod_exists(uid));
+                !entry.users.is_empty()
             });
         }
-        sweep(&self.config_maps, &is_there);
-        sweep(&self.secrets, &is_there);
-        self.tokens.lock().retain(|(uid, ..), _| is_there(uid));
+        sweep(&self.config_maps, &pod_exists);
+        sweep(&self.secrets, &pod_exists);
+        self.tokens.lock().retain(|(uid, ..), _| pod_exists(uid));
     }
 
     async fn cached<T>(&self, cache: &Cache<T>, pod: &Pod, name: &str) -> Result<Option<T>, String>
@@ -77,41 +76,43 @@ impl ApiObjects {
     {
         let namespace = spec::namespace(pod);
         let key = (namespace.to_owned(), name.to_owned());
-        // A new pod always asks: it may have been made because the object has changed.
-        let is_fresh = |kept: &&mut Kept<T>| kept.object.is_some() && kept.users.contains(spec::uid(pod)) && kept.asked.elapsed() < FRESH;
-        if let Some(kept) = cache.lock().get_mut(&key).filter(is_fresh) {
-            return Ok(kept.for_pod(pod));
+        // A new pod always fetches: it may have been created because the object changed.
+        let is_fresh = |entry: &&mut CacheEntry<T>| {
+            entry.object.is_some() && entry.users.contains(spec::uid(pod)) && entry.fetched.elapsed() < CACHE_TTL
+        };
+        if let Some(entry) = cache.lock().get_mut(&key).filter(is_fresh) {
+            return Ok(entry.for_pod(pod));
         }
-        let answer = Api::<T>::namespaced(self.client.clone(), namespace).get_opt(name).await;
+        let response = Api::<T>::namespaced(self.client.clone(), namespace).get_opt(name).await;
         let mut cache = cache.lock();
-        match answer {
+        match response {
             Ok(object) => {
                 let users = cache.remove(&key).map(|before| before.users).unwrap_or_default();
-                Ok(cache.entry(key).or_insert(Kept { asked: Instant::now(), object, users }).for_pod(pod))
+                Ok(cache.entry(key).or_insert(CacheEntry { fetched: Instant::now(), object, users }).for_pod(pod))
             }
             Err(error) => {
-                let kept = cache.get_mut(&key).filter(|_| is_away(&error));
-                kept.map(|kept| kept.for_pod(pod)).ok_or_else(|| format!("get {namespace}/{name}: {error}"))
+                let entry = cache.get_mut(&key).filter(|_| is_temporary(&error));
+                entry.map(|entry| entry.for_pod(pod)).ok_or_else(|| format!("get {namespace}/{name}: {error}"))
             }
         }
     }
 }
 
-/// Whether the API could not answer, as opposed to having said no.
-fn is_away(error: &kube::Error) -> bool {
+/// Whether the request failed for a temporary reason, as opposed to being denied.
+fn is_temporary(error: &kube::Error) -> bool {
     !matches!(error, kube::Error::Api(status) if status.code < 500 && status.code != 429)
 }
 
-/// Whether a token is to be replaced: four fifths of its life are over, or a day.
-fn stale(token: &Token, seconds: i64, now: Timestamp) -> bool {
-    let age = Duration::try_from(now.duration_since(token.made)).unwrap_or_default();
-    // Not by when it expires: that is told by another host's clock.
+/// Whether a token needs a refresh: after 80% of its lifetime, or after a day.
+fn needs_refresh(token: &Token, seconds: i64, now: Timestamp) -> bool {
+    let age = Duration::try_from(now.duration_since(token.issued)).unwrap_or_default();
+    // The token's expiration time is not used, since it comes from another host's clock.
     let life = Duration::from_secs(seconds.unsigned_abs());
-    age > TOKEN_AGE_MOST || age >= life * 4 / 5
+    age > MAX_TOKEN_AGE || age >= life * 4 / 5
 }
 
 #[async_trait::async_trait]
-impl Objects for ApiObjects {
+impl Objects for ObjectCache {
     async fn config_map(&self, pod: &Pod, name: &str) -> Result<Option<ConfigMap>, String> {
         self.cached(&self.config_maps, pod, name).await
     }
@@ -123,7 +124,7 @@ impl Objects for ApiObjects {
     async fn token(&self, pod: &Pod, audience: Option<&str>, seconds: i64) -> Result<String, String> {
         let key = (spec::uid(pod).to_owned(), audience.unwrap_or_default().to_owned(), seconds);
         let now = Timestamp::now();
-        if let Some(token) = self.tokens.lock().get(&key).filter(|token| !stale(token, seconds, now)) {
+        if let Some(token) = self.tokens.lock().get(&key).filter(|token| !needs_refresh(token, seconds, now)) {
             return Ok(token.text.clone());
         }
         let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.clone()).unwrap_or_else(|| "default".into());
@@ -141,17 +142,17 @@ impl Objects for ApiObjects {
             ..Default::default()
         };
         let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), spec::namespace(pod));
-        let answer: TokenRequest = match api.create_subresource("token", &account, &PostParams::default(), &request).await {
-            Ok(answer) => answer,
-            // The old one is in the pod's volume anyway, and is replaced there when the API is back.
+        let response: TokenRequest = match api.create_subresource("token", &account, &PostParams::default(), &request).await {
+            Ok(response) => response,
+            // The old token is in the pod's volume anyway, and is replaced there when the API is back.
             Err(error) => {
-                let old = self.tokens.lock().get(&key).filter(|_| is_away(&error)).map(|token| token.text.clone());
+                let old = self.tokens.lock().get(&key).filter(|_| is_temporary(&error)).map(|token| token.text.clone());
                 return old.ok_or_else(|| format!("failed to fetch token of service account {}/{account}: {error}", spec::namespace(pod)));
             }
         };
-        let status = answer.status.ok_or_else(|| "the token request was answered without a token".to_owned())?;
+        let status = response.status.ok_or_else(|| "the TokenRequest response has no status".to_owned())?;
         let text = status.token.unwrap_or_default();
-        let token = Token { text: text.clone(), made: now };
+        let token = Token { text: text.clone(), issued: now };
         self.tokens.lock().insert(key, token);
         Ok(text)
     }
@@ -168,11 +169,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_a_pod_has_used_stands_in_while_the_api_is_away() {
+    async fn cached_objects_are_used_while_the_api_is_unavailable() {
         let code = Arc::new(AtomicU16::new(200));
-        let answered = code.clone();
+        let server_code = code.clone();
         let api = tower::service_fn(move |request: http::Request<kube::client::Body>| {
-            let code = answered.load(Ordering::Relaxed);
+            let code = server_code.load(Ordering::Relaxed);
             let body = match (code, request.uri().path().ends_with("/token")) {
                 (200, true) => json!({"status": {"token": "t", "expirationTimestamp": "2000-01-01T00:00:00Z"}}),
                 (200, false) => json!({"data": {"a": "b"}}),
@@ -180,12 +181,12 @@ mod tests {
             };
             std::future::ready(http::Response::builder().status(code).body(kube::client::Body::from(body.to_string().into_bytes())))
         });
-        let objects = ApiObjects::new(tricorn_client::in_process(api, "default"));
+        let objects = ObjectCache::new(tricorn_client::in_process(api, "default"));
         let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}})).unwrap();
-        let served = async |answer: u16| {
-            code.store(answer, Ordering::Relaxed);
-            objects.config_maps.lock().values_mut().for_each(|kept| kept.asked -= FRESH);
-            objects.tokens.lock().values_mut().for_each(|token| token.made -= Duration::from_secs(480));
+        let served = async |response: u16| {
+            code.store(response, Ordering::Relaxed);
+            objects.config_maps.lock().values_mut().for_each(|entry| entry.fetched -= CACHE_TTL);
+            objects.tokens.lock().values_mut().for_each(|token| token.issued -= Duration::from_secs(480));
             (objects.config_map(&pod, "c").await.is_ok_and(|found| found.is_some()), objects.token(&pod, None, 600).await.is_ok())
         };
         assert_eq!(served(500).await, (false, false), "nothing is known yet");
@@ -193,11 +194,11 @@ mod tests {
         let mut next = pod.clone();
         next.metadata.uid = Some("v".into());
         code.store(403, Ordering::Relaxed);
-        assert!(objects.config_map(&pod, "c").await.is_ok() && objects.config_map(&next, "c").await.is_err(), "a new pod asks");
-        objects.forget(|uid| uid == "u");
+        assert!(objects.config_map(&pod, "c").await.is_ok() && objects.config_map(&next, "c").await.is_err(), "a new pod fetches");
+        objects.evict_unused(|uid| uid == "u");
         assert_eq!(served(500).await, (true, true));
-        assert_eq!(served(403).await, (false, false), "a refusal is an answer");
-        objects.forget(|_| false);
+        assert_eq!(served(403).await, (false, false), "a denial is not an outage");
+        objects.evict_unused(|_| false);
         assert_eq!(served(500).await, (false, false), "its pod is gone");
     }
 }

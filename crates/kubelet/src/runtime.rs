@@ -1,4 +1,4 @@
-//! The container runtime of this node: a containerd of its own, its events, and cleaning up after it.
+//! The node's containerd: its process, its native API, its events, and cleanup.
 
 pub mod api;
 pub mod cleanup;

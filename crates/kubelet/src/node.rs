@@ -1,4 +1,4 @@
-//! The Node object: registration, status, lease, and the pod network once the node's range is known.
+//! Registers the Node and updates its status. Also configures the pod network once the Node has a pod CIDR.
 
 pub mod info;
 pub mod lease;
@@ -20,22 +20,32 @@ use crate::cni;
 use crate::context::Context;
 use crate::error::{Error, Result};
 
-const PERIOD: Duration = Duration::from_secs(10);
-/// Until the node is ready, every step is tried this often.
-const EAGER: Duration = Duration::from_millis(300);
-/// An unchanged status is written again after this long.
-const REPORT: Duration = Duration::from_secs(300);
+const SYNC_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval while the node is not ready.
+const FAST_SYNC_INTERVAL: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(900);
+/// An unchanged status is written again after this time.
+const REPORT_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Keeps the Node object until cancelled.
+/// Keeps the Node object registered and its status current, until cancelled.
 pub async fn run(context: Arc<Context>, stop: CancellationToken) {
-    let mut keeper = Keeper { context, registered: false, written: None, ready: false };
+    let mut syncer = NodeSyncer { context, registered: false, written: None, ready: false };
+    let mut warned = false;
     loop {
-        let pause = match keeper.step().await {
-            Ok(()) if keeper.ready => PERIOD,
-            Ok(()) => EAGER,
+        let pause = match syncer.sync().await {
+            Ok(()) => {
+                if std::mem::take(&mut warned) {
+                    tracing::info!("the Node object is in sync again");
+                }
+                if syncer.ready { SYNC_INTERVAL } else { FAST_SYNC_INTERVAL }
+            }
             Err(error) => {
-                tracing::warn!(%error, "keep node");
-                EAGER * 3
+                if error.is_api_unavailable() || std::mem::replace(&mut warned, true) {
+                    tracing::debug!(%error, "failed to sync the Node object; retrying");
+                } else {
+                    tracing::warn!(%error, "failed to sync the Node object; retrying");
+                }
+                RETRY_DELAY
             }
         };
         tokio::select! {
@@ -45,14 +55,14 @@ pub async fn run(context: Arc<Context>, stop: CancellationToken) {
     }
 }
 
-struct Keeper {
+struct NodeSyncer {
     context: Arc<Context>,
     registered: bool,
     written: Option<(tokio::time::Instant, Value)>,
     ready: bool,
 }
 
-impl Keeper {
+impl NodeSyncer {
     fn api(&self) -> Api<Node> {
         Api::all(self.context.client.clone())
     }
@@ -61,7 +71,7 @@ impl Keeper {
         format!("node {}", self.context.config.node_name)
     }
 
-    async fn step(&mut self) -> Result<()> {
+    async fn sync(&mut self) -> Result<()> {
         if !self.registered {
             self.register().await?;
             self.registered = true;
@@ -75,8 +85,8 @@ impl Keeper {
                 return Ok(());
             }
         };
-        self.network(&node)?;
-        self.report(&node).await
+        self.configure_network(&node)?;
+        self.update_status(&node).await
     }
 
     async fn register(&self) -> Result<()> {
@@ -96,7 +106,7 @@ impl Keeper {
                     "apiVersion": "v1", "kind": "Node",
                     "metadata": {"name": config.node_name, "labels": labels},
                     "spec": {"taints": config.taints},
-                    "status": status::make(&self.context, &status::Observed::default(), Timestamp::now(), None),
+                    "status": status::build(&self.context, &status::Observed::default(), Timestamp::now(), None),
                 });
                 let node: Node =
                     serde_json::from_value(node).map_err(|error| Error::Invalid(format!("encode {}: {error}", self.object())))?;
@@ -112,36 +122,36 @@ impl Keeper {
         }
     }
 
-    /// The pod network, as soon as the node has its range.
-    fn network(&self, node: &Node) -> Result<()> {
+    /// Writes the CNI configuration if the node has a pod CIDR.
+    fn configure_network(&self, node: &Node) -> Result<()> {
         let Some(cidr) = node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_deref()) else { return Ok(()) };
         let config = &self.context.config;
         if cni::write(&config.cni_conf_dir(), cidr, &config.root_dir.join("cni/state"))? {
-            tracing::info!(cidr, "the node's pod range is known; wrote the network configuration");
+            tracing::info!(cidr, "wrote the CNI configuration for the node's pod CIDR");
         }
         let range = cidr.parse().ok();
-        self.context.pod_range.send_if_modified(|known| std::mem::replace(known, range) != range);
+        self.context.pod_cidr.send_if_modified(|known| std::mem::replace(known, range) != range);
         Ok(())
     }
 
-    async fn report(&mut self, node: &Node) -> Result<()> {
+    async fn update_status(&mut self, node: &Node) -> Result<()> {
         let mut observed = self.observe().await;
-        // The runtime may still have the range of an earlier Node of this name, which is another's by now.
+        // The runtime may still use the pod CIDR of an earlier Node of this name, which may now belong to another node.
         if node.spec.as_ref().is_none_or(|spec| spec.pod_cidr.is_none()) {
             observed.not_ready.get_or_insert_with(|| "the node has no pod range yet".into());
         }
         let was_ready = std::mem::replace(&mut self.ready, observed.not_ready.is_none());
-        let made = status::make(&self.context, &observed, Timestamp::now(), node.status.as_ref());
-        let stripped = status::without_times(&made);
+        let desired = status::build(&self.context, &observed, Timestamp::now(), node.status.as_ref());
+        let stripped = status::without_times(&desired);
         if let Some((at, before)) = &self.written
             && *before == stripped
-            && at.elapsed() < REPORT
-            && status::has_conditions(node.status.as_ref(), &made)
+            && at.elapsed() < REPORT_INTERVAL
+            && status::has_conditions(node.status.as_ref(), &desired)
         {
             return Ok(());
         }
         let name = &self.context.config.node_name;
-        let patch = json!({"status": made});
+        let patch = json!({"status": desired});
         let patched = self.api().patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)).await;
         let node = patched.map_err(Error::api("patch status of", self.object()))?;
         self.written = Some((tokio::time::Instant::now(), stripped));
@@ -155,7 +165,7 @@ impl Keeper {
         let cri = &self.context.cri;
         let mut observed = status::Observed::default();
         match cri.status("the node", cri::StatusRequest { verbose: false }).await {
-            Ok(answer) => observed.not_ready = status::not_ready(&answer.status.unwrap_or_default()),
+            Ok(response) => observed.not_ready = status::not_ready(&response.status.unwrap_or_default()),
             Err(error) => observed.not_ready = Some(format!("container runtime is down: {error}")),
         }
         if let Ok(version) = cri.version("containerd", cri::VersionRequest::default()).await {

@@ -1,0 +1,85 @@
+//! Plans the creation, replacement and stopping of a pod's sandbox.
+
+use std::net::IpAddr;
+
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::SignedDuration;
+
+use super::{Action, Input, Planner, grace_period};
+use crate::pod::observed::{Observed, Sandbox, SyncState, Waiting};
+use crate::pod::spec::{self, RestartPolicy};
+
+/// A sandbox must be this old before it is replaced for its address.
+const MIN_AGE_FOR_RELOCATION: SignedDuration = SignedDuration::from_secs(2);
+
+impl Planner<'_> {
+    /// Kills the containers of the old sandbox, stops it, and then creates a new one.
+    pub(super) fn new_sandbox(&mut self, grace: i64) {
+        let observed = self.input.observed;
+        let grace = grace_period(grace);
+        let running = observed.containers.iter().filter(|container| container.running());
+        let alive: Vec<Action> = running
+            .map(|instance| self.kill_action(instance, grace, "Pod sandbox changed, it will be killed and re-created.".into()))
+            .collect();
+        if !alive.is_empty() {
+            self.plan.actions = alive;
+            return;
+        }
+        if self.stop_sandboxes() {
+            return;
+        }
+        if let Some(failure) = &self.input.sync_state.sandbox_failure
+            && self.input.now < failure.retry_at
+        {
+            let at = failure.retry_at;
+            return self.wake_at(at);
+        }
+        let attempt = observed.sandbox().map_or(0, |sandbox| sandbox.attempt + 1);
+        if attempt > 0 && spec::restart_policy(self.input.pod) == RestartPolicy::Never && !observed.containers.is_empty() {
+            // The pod cannot restart. It ends without a reason of its own, so its containers' exit codes decide its phase.
+            self.plan.termination = Some(Waiting { reason: String::new(), message: String::new() });
+            return;
+        }
+        self.plan.actions = vec![Action::CreateSandbox { attempt }];
+    }
+
+    /// Replaces a healthy sandbox whose address is outside the pod CIDR. Its containers get their full grace period.
+    pub(super) fn relocate(&mut self, sandbox: &Sandbox) {
+        let Input { pod, observed, now, .. } = self.input;
+        // Fail the pod, or it would count as succeeded if its containers exit with 0 on SIGTERM.
+        if spec::restart_policy(pod) == RestartPolicy::Never && !observed.containers.is_empty() {
+            let message = "Pod's address is no longer in the pod range of its node".into();
+            self.plan.termination = Some(Waiting { reason: "PodCIDRChanged".into(), message });
+            return self.terminate(self.spec_grace_seconds(), false);
+        }
+        // The runtime may not have loaded the new CNI configuration yet.
+        if now.duration_since(sandbox.created).abs() < MIN_AGE_FOR_RELOCATION {
+            self.wake_at(now.checked_add(MIN_AGE_FOR_RELOCATION).unwrap_or(now));
+            return self.prune();
+        }
+        self.new_sandbox(self.spec_grace_seconds());
+    }
+
+    /// Stops the sandboxes that are ready or may still hold an address. Returns whether there are any.
+    pub(super) fn stop_sandboxes(&mut self) -> bool {
+        let left = self
+            .input
+            .observed
+            .sandboxes
+            .iter()
+            .filter(|sandbox| sandbox.ready || !self.input.sync_state.stopped_sandboxes.contains(&sandbox.id));
+        let stops: Vec<Action> = left.map(|sandbox| Action::StopSandbox { id: sandbox.id.clone() }).collect();
+        let any = !stops.is_empty();
+        if any {
+            self.plan.actions = stops;
+        }
+        any
+    }
+}
+
+/// Whether the pod's address is outside the node's pod CIDR, and so unreachable. The CIDR can change after a restore, or when the Node is
+/// recreated.
+pub fn is_outside_pod_cidr(pod: &Pod, observed: &Observed, sync_state: &SyncState) -> bool {
+    let address = observed.addresses().first().and_then(|address| address.parse::<IpAddr>().ok());
+    !spec::host_network(pod) && sync_state.pod_cidr.zip(address).is_some_and(|(pod_cidr, address)| !pod_cidr.contains(&address))
+}
