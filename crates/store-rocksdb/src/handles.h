@@ -1,4 +1,4 @@
-// What RocksDB's db/c.cc means by the names that its C interface, and so Rust, has pointers to.
+// The structs behind the opaque pointers of RocksDB's C API. They must match the private definitions in RocksDB's db/c.cc.
 
 #pragma once
 

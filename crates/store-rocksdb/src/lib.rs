@@ -1,67 +1,63 @@
-//! The store's data directory: the state in RocksDB, behind the store's [`Engine`] and `Disk` traits.
+//! The store's data directory: the state in RocksDB, behind the store's [`Engine`] and `Disk` traits. Each MVCC table is a column family.
 //!
-//! It is a crate of its own so that only the binary and the store's tests compile C++. It must not know Raft or what the keys mean.
+//! This is a separate crate so that only the binary and the store's tests compile C++. It must not know about Raft or what the keys mean.
 
-mod blobs;
-mod brake;
+mod blob_gc;
+mod blob_stats;
 mod disk;
-mod effort;
-mod files;
-mod gaps;
-mod headroom;
+mod disk_space;
+mod file_system;
 mod hooks;
-mod litter;
-mod mover;
-mod pace;
+mod low_memory;
+mod rate_limiter;
 mod scrub;
-mod stall;
 #[cfg(test)]
 mod tests;
-mod thrift;
+mod tombstone_cache;
 mod view;
+mod write_slowdown;
+mod write_stall;
 
 pub use disk::{RocksDisk, RocksOptions};
 
-use brake::Brake;
+use blob_gc::BlobGc;
 use bytes::Bytes;
-use disk::merged_together;
-use gaps::Gaps;
+use disk::level0_trigger;
 use hooks::Hooks;
-use litter::Litter;
-use mover::Mover;
+use low_memory::LowMemoryProfile;
 use parking_lot::Mutex;
 use rocksdb::{ColumnFamily, DB, ErrorKind, FlushOptions, WriteBatch};
-use scrub::{Scrub, Sealed};
+use scrub::{FileChecksums, Scrub};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-use thrift::Thrift;
+use tombstone_cache::TombstoneCache;
 use tricorn_mvcc::{Change, Error, Result, Table, View};
 use tricorn_store::engine::{Engine, Steps};
-use view::{Reach, RocksView};
+use view::{ReadSource, RocksView};
+use write_slowdown::WriteSlowdown;
 
-/// So often it is looked whether what merges move and the buffers still suit, as long as anything is written.
-const LOOK: Duration = Duration::from_secs(1);
+/// How often the blob GC cutoff and the memtable sizes are re-evaluated. Writes trigger the check.
+const TUNE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a row takes in a batch beside its bytes, at most.
-const ROW_BYTES: usize = 16;
+/// Upper bound on the per-row overhead in a write batch.
+const BATCH_ROW_OVERHEAD_BYTES: usize = 16;
 
-/// Bytes of a table's files that are in use: those of its rows, and those of its large values.
-const TABLE_BYTES: &str = "rocksdb.live-sst-files-size";
-const BLOB_BYTES: &str = "rocksdb.live-blob-file-size";
-/// What a table takes. Not files that stay only for somebody who is reading: a backup would use the quota up.
-const SIZES: [&str; 3] = [TABLE_BYTES, BLOB_BYTES, "rocksdb.cur-size-all-mem-tables"];
+/// Properties for the size of a column family's live SST files and blob files.
+const SST_BYTES_PROPERTY: &str = "rocksdb.live-sst-files-size";
+const BLOB_BYTES_PROPERTY: &str = "rocksdb.live-blob-file-size";
+/// Properties that add up to a column family's size. Obsolete files pinned by readers are excluded, or a backup could exhaust the quota.
+const SIZE_PROPERTIES: [&str; 3] = [SST_BYTES_PROPERTY, BLOB_BYTES_PROPERTY, "rocksdb.cur-size-all-mem-tables"];
 
-fn failed(error: rocksdb::Error) -> io::Error {
+fn to_io_error(error: rocksdb::Error) -> io::Error {
     io::Error::new(if error.kind() == ErrorKind::Corruption { io::ErrorKind::InvalidData } else { io::ErrorKind::Other }, error)
 }
 
-/// Whether a file that was to be read is not there, or the disk has nothing to give for it. RocksDB tells that in words only.
-fn is_lost(error: &str) -> bool {
-    let says = |any: &[&str]| any.iter().any(|words| error.contains(words));
-    // A disk that takes nothing may still have all.
+/// Whether an error means that a file is missing or unreadable. RocksDB reports this only in the message text.
+fn is_data_loss(error: &str) -> bool {
+    let mentions = |any: &[&str]| any.iter().any(|words| error.contains(words));
+    // A disk that rejects writes may still have all its data.
     let writes = [
         "While fsync",
         "While fdatasync",
@@ -73,64 +69,57 @@ fn is_lost(error: &str) -> bool {
         "Failed to create",
         "Unable to persist",
     ];
-    says(&["No such file", "Input/output error"]) && !says(&writes)
+    mentions(&["No such file", "Input/output error"]) && !mentions(&writes)
 }
 
 fn family(db: &DB, table: Table) -> Result<&ColumnFamily> {
-    db.cf_handle(table.name()).ok_or_else(|| Error::State(format!("no table {}", table.name())))
+    db.cf_handle(table.name()).ok_or_else(|| Error::State(format!("column family {} is missing", table.name())))
 }
 
-/// A number that RocksDB keeps of a table.
-fn of_table(db: &DB, table: Table, property: &str) -> Option<u64> {
-    // Some it only tells as text.
+/// Reads a numeric property of a column family.
+fn cf_property(db: &DB, table: Table, property: &str) -> Option<u64> {
+    // Some numeric properties are only available as strings.
     db.property_value_cf(family(db, table).ok()?, property).ok()??.parse().ok()
 }
 
 struct RocksEngine {
     db: Arc<DB>,
-    brake: Brake,
+    slowdown: WriteSlowdown,
     hooks: Arc<Hooks>,
-    thrift: Thrift,
-    /// Of the tables whose deleted rows lie among the living ones that clients ask for.
-    gaps: [(Table, Mutex<Gaps>); 3],
-    /// Held from when those hear of a write until it is done.
-    writing: Mutex<()>,
-    /// See [`Litter`]: both are of [`Table::CURRENT`].
-    read: AtomicU64,
-    written: AtomicU64,
-    /// The last merge that readers have asked for: when it began, and the thread that waits for it.
-    tidying: Mutex<Option<(Instant, JoinHandle<()>)>>,
-    mover: Arc<Mover>,
-    /// See [`LOOK`].
-    looked: Mutex<Option<Instant>>,
-    /// The last thread that was to catch up with dead values.
-    moving: Mutex<Option<JoinHandle<()>>>,
+    low_memory: LowMemoryProfile,
+    /// For the column families in which tombstones lie between the live rows that clients scan.
+    tombstones: [(Table, Mutex<TombstoneCache>); 3],
+    /// Held from the update of the tombstone caches until the write is done.
+    write_lock: Mutex<()>,
+    blob_gc: Arc<BlobGc>,
+    /// See [`TUNE_INTERVAL`].
+    last_tuned: Mutex<Option<Instant>>,
+    /// The most recent thread started to collect blob garbage.
+    gc_thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// The most files of any table that wait to be merged, and the most that should not have had to.
+/// The compaction backlog, as the maximum over all column families.
 #[derive(Default)]
 struct Backlog {
+    /// Level-0 files.
     files: u64,
-    overdue: u64,
+    /// Level-0 files beyond the compaction trigger.
+    overdue_files: u64,
 }
 
 impl RocksEngine {
     fn new(db: DB, disk: &RocksDisk) -> Self {
         let db = Arc::new(db);
         Self {
-            mover: Arc::new(Mover::new(db.clone())),
+            blob_gc: Arc::new(BlobGc::new(db.clone())),
             db,
-            brake: Brake::default(),
+            slowdown: WriteSlowdown::default(),
             hooks: disk.hooks.clone(),
-            thrift: Thrift::new(disk.options, disk.cache.clone()),
-            gaps: [Table::CURRENT, Table::OLD, Table::LEASE_KEY].map(|table| (table, Mutex::default())),
-            writing: Mutex::default(),
-            read: AtomicU64::new(0),
-            // Nobody knows what the last run has left.
-            written: AtomicU64::new(u64::from(u32::MAX)),
-            tidying: Mutex::new(None),
-            looked: Mutex::new(None),
-            moving: Mutex::new(None),
+            low_memory: LowMemoryProfile::new(disk.options, disk.cache.clone()),
+            tombstones: [Table::CURRENT, Table::OLD, Table::LEASE_KEY].map(|table| (table, Mutex::default())),
+            write_lock: Mutex::default(),
+            last_tuned: Mutex::new(None),
+            gc_thread: Mutex::new(None),
         }
     }
 
@@ -139,15 +128,12 @@ impl RocksEngine {
     }
 
     fn batch(&self, changes: &[Change]) -> io::Result<WriteBatch> {
-        // A large batch that grows step by step is copied as often.
-        let bytes = |change: &Change| change.bytes() + ROW_BYTES;
+        // Reserve the full size, because growing a large batch copies it repeatedly.
+        let bytes = |change: &Change| change.bytes() + BATCH_ROW_OVERHEAD_BYTES;
         let mut batch = WriteBatch::with_capacity_bytes(changes.iter().map(bytes).sum());
         for changes in changes.chunk_by(|one, next| one.table == next.table) {
             let Some(Change { table, .. }) = changes.first() else { continue };
             let family = self.family(*table)?;
-            if *table == Table::CURRENT {
-                self.written.fetch_add(changes.len() as u64, Ordering::Relaxed);
-            }
             for change in changes {
                 match &change.value {
                     Some(value) => batch.put_cf(family, &change.key, value),
@@ -158,119 +144,89 @@ impl RocksEngine {
         Ok(batch)
     }
 
-    /// Writes a batch, which has no puts but those among `changes`. For `again`, see [`stall::write`].
-    fn commit(&self, batch: WriteBatch, changes: &[Change], again: impl Fn() -> io::Result<WriteBatch>) -> io::Result<()> {
+    /// Writes a batch whose puts must all be in `changes`. For `rebuild`, see [`write_stall::write`].
+    fn commit(&self, batch: WriteBatch, changes: &[Change], rebuild: impl Fn() -> io::Result<WriteBatch>) -> io::Result<()> {
         let bytes = batch.size_in_bytes() as u64;
-        let pause = self.brake.after(bytes, || {
+        let pause = self.slowdown.delay_for(bytes, || {
             let backlog = self.backlog();
-            self.hooks.pace.lock().overdue = backlog.overdue;
+            self.hooks.rate_limiter.lock().overdue_files = backlog.overdue_files;
             backlog.files
         });
-        #[allow(clippy::disallowed_methods)] // who writes here waits for the disk anyway, and is no thread of the runtime's
+        #[allow(clippy::disallowed_methods)] // writers block on the disk anyway, and are not runtime threads
         std::thread::sleep(pause);
-        if let Err(error) = self.look() {
-            tracing::warn!(%error, "the state's options stay as they were, though others would suit it better");
+        if let Err(error) = self.tune() {
+            tracing::warn!(%error, "failed to update the RocksDB options");
         }
-        let _turn = self.writing.lock();
+        let _guard = self.write_lock.lock();
         let now = self.db.latest_sequence_number();
-        for (table, gaps) in &self.gaps {
-            gaps.lock().put(now, changes.iter().filter(|change| change.table == *table && change.value.is_some()).map(|put| &put.key));
+        for (table, tombstones) in &self.tombstones {
+            tombstones
+                .lock()
+                .record_puts(now, changes.iter().filter(|change| change.table == *table && change.value.is_some()).map(|put| &put.key));
         }
-        stall::write(&self.db, batch, again)
+        write_stall::write(&self.db, batch, rebuild)
     }
 
-    /// See [`LOOK`].
-    fn look(&self) -> io::Result<()> {
-        let Some(mut looked) = self.looked.try_lock().filter(|looked| looked.is_none_or(|at| at.elapsed() >= LOOK)) else { return Ok(()) };
-        *looked = Some(Instant::now());
-        let mut moving = self.moving.lock();
-        if self.mover.look()? && moving.as_ref().is_none_or(JoinHandle::is_finished) {
-            let mover = self.mover.clone();
-            let catch_up = move || mover.catch_up().unwrap_or_else(|error| tracing::warn!(%error, "dead values go on taking room"));
-            *moving = Some(std::thread::Builder::new().name("moving".into()).spawn(catch_up)?);
+    /// Adjusts blob garbage collection and memory use, at most once per [`TUNE_INTERVAL`].
+    fn tune(&self) -> io::Result<()> {
+        let Some(mut last_tuned) =
+            self.last_tuned.try_lock().filter(|last_tuned| last_tuned.is_none_or(|at| at.elapsed() >= TUNE_INTERVAL))
+        else {
+            return Ok(());
+        };
+        *last_tuned = Some(Instant::now());
+        let mut gc_thread = self.gc_thread.lock();
+        if self.blob_gc.update_cutoff()? && gc_thread.as_ref().is_none_or(JoinHandle::is_finished) {
+            let blob_gc = self.blob_gc.clone();
+            let catch_up = move || blob_gc.catch_up().unwrap_or_else(|error| tracing::warn!(%error, "blob garbage collection failed"));
+            *gc_thread = Some(std::thread::Builder::new().name("blob-gc".into()).spawn(catch_up)?);
         }
-        self.grow()
+        self.grow_memtables()
     }
 
-    /// Takes larger buffers, if the state has just outgrown its small ones.
-    fn grow(&self) -> io::Result<()> {
-        let Some(most) = self.thrift.outgrown(|| self.size()) else { return Ok(()) };
-        // RocksDB writes a file for each, and the others have short rows.
+    /// Enlarges the memtables if the state has just outgrown the low-memory profile.
+    fn grow_memtables(&self) -> io::Result<()> {
+        let Some(max) = self.low_memory.end_if_outgrown(|| self.size()) else { return Ok(()) };
+        // Each change writes an OPTIONS file, so skip the column families with short rows.
         let set = [Table::CURRENT, Table::OLD, Table::VALUE].map(|table| {
-            let bytes = most.table_buffer_bytes(table).to_string();
-            self.db.set_options_cf(self.family(table)?, &[("write_buffer_size", &bytes)]).map_err(failed)
+            let bytes = max.memtable_bytes(table).to_string();
+            self.db.set_options_cf(self.family(table)?, &[("write_buffer_size", &bytes)]).map_err(to_io_error)
         });
-        // Each counts though its file could not be written, and there is no second time.
+        // Try all before reporting an error: a change takes effect even if its OPTIONS file cannot be written, and this runs only once.
         set.into_iter().collect()
     }
 
     fn backlog(&self) -> Backlog {
-        Table::ALL.into_iter().fold(Backlog::default(), |most, table| {
-            let files = self.of_table(table, "rocksdb.num-files-at-level0").unwrap_or(0);
-            let overdue = files.saturating_sub(merged_together(table).unsigned_abs().into());
-            Backlog { files: most.files.max(files), overdue: most.overdue.max(overdue) }
+        Table::ALL.into_iter().fold(Backlog::default(), |max, table| {
+            let files = self.cf_property(table, "rocksdb.num-files-at-level0").unwrap_or(0);
+            let overdue_files = files.saturating_sub(level0_trigger(table).unsigned_abs().into());
+            Backlog { files: max.files.max(files), overdue_files: max.overdue_files.max(overdue_files) }
         })
     }
 
-    /// Hears that a reader has gone through so many rows, and begins a merge if that is worth it. Does not wait for it.
-    fn tidy_after(&self, rows: u64) {
-        let read = self.read.fetch_add(rows, Ordering::Relaxed) + rows;
-        if read % litter::STEP >= rows {
-            return;
-        }
-        let Some(mut last) = self.tidying.try_lock().filter(|last| last.as_ref().is_none_or(|(_, thread)| thread.is_finished())) else {
-            return;
-        };
-        let of_current = |property| self.of_table(Table::CURRENT, property).unwrap_or(0);
-        let litter = Litter {
-            read,
-            written: self.written.load(Ordering::Relaxed),
-            since: last.as_ref().map(|(begun, _)| begun.elapsed()),
-            rows: of_current("rocksdb.estimate-num-keys"),
-            bytes: SIZES.into_iter().map(of_current).sum(),
-            waiting: self.backlog().files,
-        };
-        if !litter.is_worth_merging() {
-            return;
-        }
-        self.read.store(0, Ordering::Relaxed);
-        self.written.store(0, Ordering::Relaxed);
-        let db = self.db.clone();
-        let merge = move || {
-            if let Ok(family) = family(&db, Table::CURRENT) {
-                db.compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
-            }
-        };
-        match std::thread::Builder::new().name("tidying".into()).spawn(merge) {
-            Ok(thread) => *last = Some((Instant::now(), thread)),
-            Err(error) => tracing::warn!(%error, "ranges go on passing keys that are overwritten or deleted"),
-        }
-    }
-
-    /// Reads those of some files that are still in use, at the pace of merges.
-    fn verify(&self, mut files: Sealed) -> io::Result<()> {
-        let in_use = scrub::sealed(&self.db);
-        files.retain(|name, _| in_use.contains_key(name));
+    /// Verifies the checksums of those `files` that are still live, at the rate limit of compactions.
+    fn verify(&self, mut files: FileChecksums) -> io::Result<()> {
+        let live = scrub::live_checksums(&self.db);
+        files.retain(|name, _| live.contains_key(name));
         for bytes in Scrub::of(&self.db, files) {
-            self.mover.goes_on()?;
-            // Not while the pace is held.
-            let rest = self.hooks.pace.lock().rest(Instant::now(), bytes?);
-            tricorn_store::engine::nap(rest);
+            self.blob_gc.check_running()?;
+            // A separate statement, so that the lock is released before sleeping.
+            let delay = self.hooks.rate_limiter.lock().reserve(Instant::now(), bytes?);
+            tricorn_store::engine::nap(delay);
         }
         Ok(())
     }
 
-    fn of_table(&self, table: Table, property: &str) -> Option<u64> {
-        of_table(&self.db, table, property)
+    fn cf_property(&self, table: Table, property: &str) -> Option<u64> {
+        cf_property(&self.db, table, property)
     }
 }
 
 impl Drop for RocksEngine {
-    /// The directory is free when this returns.
+    /// Joins the blob GC thread, so that the directory can be opened again at once.
     fn drop(&mut self) {
-        let tidying = self.tidying.get_mut().take().map(|(_, thread)| thread);
-        for thread in [tidying, self.moving.get_mut().take()].into_iter().flatten() {
-            self.mover.cease();
+        if let Some(thread) = self.gc_thread.get_mut().take() {
+            self.blob_gc.stop();
             drop(thread.join());
         }
     }
@@ -278,30 +234,30 @@ impl Drop for RocksEngine {
 
 impl Engine for RocksEngine {
     fn view(&self) -> io::Result<Box<dyn View + '_>> {
-        Ok(Box::new(RocksView::of(self, Reach::Disk)))
+        Ok(Box::new(RocksView::of(self, ReadSource::Disk)))
     }
 
     fn glance(&self) -> io::Result<Box<dyn View + '_>> {
-        Ok(Box::new(RocksView::of(self, Reach::Memory)))
+        Ok(Box::new(RocksView::of(self, ReadSource::Memory)))
     }
 
     fn peek(&self, table: Table, key: &[u8]) -> io::Result<Option<Bytes>> {
         let family = self.family(table)?;
-        self.thrift.read(1);
-        Ok(files::without_waiting(|| self.db.get_cf(family, key)).map_err(failed)?.map(Bytes::from))
+        self.low_memory.record_reads(1);
+        Ok(file_system::nonblocking(|| self.db.get_cf(family, key)).map_err(to_io_error)?.map(Bytes::from))
     }
 
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()> {
         let batch = self.batch(&changes)?;
-        self.hooks.pace.lock().written(Instant::now(), batch.size_in_bytes() as u64);
+        self.hooks.rate_limiter.lock().record_client_write(Instant::now(), batch.size_in_bytes() as u64);
         self.commit(batch, &changes, || self.batch(&changes))?;
         if sync { self.flush() } else { Ok(()) }
     }
 
-    /// The pace tells it from a write: a compaction would pass for many clients, and have tables made in a hurry beside the few that there are.
+    /// Background writes do not switch the rate limiter on, because no client's latency depends on them.
     fn keep_house(&self, changes: Vec<Change>) -> io::Result<()> {
         let batch = self.batch(&changes)?;
-        self.hooks.pace.lock().kept_house(Instant::now(), batch.size_in_bytes() as u64);
+        self.hooks.rate_limiter.lock().record_background_write(Instant::now(), batch.size_in_bytes() as u64);
         self.commit(batch, &changes, || self.batch(&changes))
     }
 
@@ -319,39 +275,39 @@ impl Engine for RocksEngine {
         let families = Table::ALL.iter().map(|table| self.family(*table)).collect::<Result<Vec<_>>>()?;
         let mut options = FlushOptions::default();
         options.set_wait(true);
-        self.db.flush_cfs_opt(&families, &options).map_err(failed)
+        self.db.flush_cfs_opt(&families, &options).map_err(to_io_error)
     }
 
     fn size(&self) -> u64 {
-        SIZES.into_iter().flat_map(|kind| Table::ALL.map(|table| self.of_table(table, kind))).flatten().sum()
+        SIZE_PROPERTIES.into_iter().flat_map(|kind| Table::ALL.map(|table| self.cf_property(table, kind))).flatten().sum()
     }
 
     fn headroom(&self) -> u64 {
-        headroom::of(&self.db)
+        disk_space::headroom(&self.db)
     }
 
     fn reclaim(&self) -> io::Result<()> {
-        self.hooks.pace.lock().defragmenting = Some(Instant::now());
-        // RocksDB does not say that a merge has met damage, and does not read what needs none.
-        let before = scrub::sealed(&self.db);
-        let merged = self.mover.merge_all().and_then(|is_whole| self.verify(before).map(|()| is_whole));
-        self.hooks.pace.lock().defragmenting = None;
-        if merged? { Ok(()) } else { Err(io::Error::other("a merge has failed: the member's log says why")) }
+        self.hooks.rate_limiter.lock().defragmenting = Some(Instant::now());
+        // A manual compaction neither reports corruption nor reads files that need no compaction, so verify the surviving files afterwards.
+        let before = scrub::live_checksums(&self.db);
+        let compacted = self.blob_gc.compact_all().and_then(|succeeded| self.verify(before).map(|()| succeeded));
+        self.hooks.rate_limiter.lock().defragmenting = None;
+        if compacted? { Ok(()) } else { Err(io::Error::other("a RocksDB compaction failed: see the member's log for the cause")) }
     }
 
     fn scrub(&self) -> Steps {
-        Box::new(Scrub::of(&self.db, scrub::sealed(&self.db)))
+        Box::new(Scrub::of(&self.db, scrub::live_checksums(&self.db)))
     }
 
     fn is_thrifty(&self) -> bool {
-        self.thrift.lasts()
+        self.low_memory.is_active()
     }
 
     fn apart_from(&self) -> usize {
-        self.thrift.apart_from()
+        self.low_memory.blob_threshold()
     }
 
     fn cease(&self) {
-        self.mover.cease();
+        self.blob_gc.stop();
     }
 }

@@ -1,132 +1,132 @@
-//! What merging keeps, gives back and costs, on real files.
+//! Tests of flushes, compactions, disk space and caches, on real files.
 #![allow(clippy::unwrap_used)]
 
-use super::disk::{BURST_BYTES, FILE_BYTES, MANY_DEAD, MERGING_NICE, PAST_RUNS, listed, removable};
+use super::disk::{BURST_BYTES, COMPACTION_NICE, HISTORY_SORTED_RUNS, MASS_DELETION_BLOBS, TARGET_FILE_BYTES, deletion_order, list_dir};
 use super::*;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, fstatfs};
-use rocksdb::{ColumnFamilyDescriptor, DBCompactionStyle, InfoLogger, LogLevel, Options};
+use rocksdb::{ColumnFamilyDescriptor, InfoLogger, LogLevel, Options};
 use std::fs;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use tricorn_store::engine::{Disk, Purpose};
 
-trait Rows: Engine {
-    /// A row as it stands now, from the disk if need be.
+trait ReadRow: Engine {
+    /// Reads the current value of a row, from the disk if necessary.
     fn row(&self, table: Table, key: &[u8]) -> Option<Bytes> {
         self.view().unwrap().get(table, key).unwrap()
     }
 }
 
-impl<E: Engine + ?Sized> Rows for E {}
+impl<E: Engine + ?Sized> ReadRow for E {}
 
-/// Rows of history, of a kilobyte each that cannot be compressed.
-fn past(rows: Range<u32>) -> Vec<Change> {
+/// Puts of history rows, each an incompressible kilobyte.
+fn history_puts(rows: Range<u32>) -> Vec<Change> {
     let value = || (0..125).flat_map(|_| rand::random::<u64>().to_le_bytes()).collect::<Vec<u8>>();
     rows.map(|n| Change { table: Table::OLD, key: n.to_be_bytes().to_vec().into(), value: Some(value().into()) }).collect()
 }
 
-/// Forgets them.
-fn gone(rows: Range<u32>) -> Vec<Change> {
+/// Deletes of history rows.
+fn history_deletes(rows: Range<u32>) -> Vec<Change> {
     rows.map(|n| Change { table: Table::OLD, key: n.to_be_bytes().to_vec().into(), value: None }).collect()
 }
 
-/// The state's files with this extension, on the disk in `root`.
+/// The state's files with this extension.
 fn files_of(root: &Path, extension: &str) -> impl Iterator<Item = PathBuf> {
-    listed(&root.join("state")).unwrap().into_iter().filter(move |path| path.extension() == Some(extension.as_ref()))
+    list_dir(&root.join("state")).unwrap().into_iter().filter(move |path| path.extension() == Some(extension.as_ref()))
 }
 
-/// Waits until merging has made some sizes what is wanted.
-async fn until_merged<T: std::fmt::Debug>(sizes: impl Fn() -> T, wanted: impl Fn(&T) -> bool) -> T {
-    let begun = Instant::now();
+/// Polls `sizes` until the result is `wanted`.
+async fn wait_for<T: std::fmt::Debug>(sizes: impl Fn() -> T, wanted: impl Fn(&T) -> bool) -> T {
+    let started = Instant::now();
     loop {
         let sizes = sizes();
         if wanted(&sizes) {
             return sizes;
         }
-        assert!(begun.elapsed() < Duration::from_secs(30), "{sizes:?} bytes are left");
+        assert!(started.elapsed() < Duration::from_secs(30), "{sizes:?} bytes are left");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
 async fn until_small(engine: &dyn Engine) {
-    until_merged(|| engine.size(), |size| *size <= 2_000_000).await;
+    wait_for(|| engine.size(), |size| *size <= 2_000_000).await;
 }
 
 #[test]
-fn merging_gives_way_to_others_and_is_not_starved_by_them() {
+fn compaction_thread_runs_at_a_lower_priority() {
     let dir = tempfile::tempdir().unwrap();
     let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
     // proc_pid_stat(5): the name is the second field, and the nice value the nineteenth.
     let nice = |stat: &str| stat.rsplit(") ").next().unwrap().split(' ').nth(16).unwrap().parse::<i32>().unwrap();
-    let threads = listed(Path::new("/proc/self/task")).unwrap().into_iter().filter_map(|task| fs::read_to_string(task.join("stat")).ok());
-    let merging: Vec<i32> = threads.filter(|stat| stat.contains("(rocksdb:low)")).map(|stat| nice(&stat)).collect();
+    let threads = list_dir(Path::new("/proc/self/task")).unwrap().into_iter().filter_map(|task| fs::read_to_string(task.join("stat")).ok());
+    let compaction_threads: Vec<i32> = threads.filter(|stat| stat.contains("(rocksdb:low)")).map(|stat| nice(&stat)).collect();
     let own = nice(&fs::read_to_string("/proc/thread-self/stat").unwrap());
-    assert_eq!(merging, [(own + MERGING_NICE).min(19)]);
+    assert_eq!(compaction_threads, [(own + COMPACTION_NICE).min(19)]);
     drop(engine);
 }
 
 #[test]
-fn files_that_wait_to_be_merged_slow_writes_down() {
+fn level0_backlog_slows_writes_down() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RocksDisk::new(dir.path(), RocksOptions::default());
     let families = Table::ALL.map(|table| {
-        let mut options = disk.family(table).unwrap();
+        let mut options = disk.cf_options(table).unwrap();
         options.set_disable_auto_compactions(true);
         ColumnFamilyDescriptor::new(table.name(), options)
     });
-    let db = DB::open_cf_descriptors(&disk.database().unwrap(), dir.path(), families).unwrap();
+    let db = DB::open_cf_descriptors(&disk.db_options().unwrap(), dir.path(), families).unwrap();
     let engine = RocksEngine::new(db, &disk);
-    (0..60).for_each(|_| engine.write(past(0..1), true).unwrap());
-    let (megabyte, begun) = (past(0..1000), Instant::now());
+    (0..60).for_each(|_| engine.write(history_puts(0..1), true).unwrap());
+    let (megabyte, started) = (history_puts(0..1000), Instant::now());
     engine.write(megabyte, false).unwrap();
-    assert!(begun.elapsed() >= Duration::from_millis(200), "{:?}", begun.elapsed());
-    assert_eq!(disk.hooks.pace.lock().overdue, 60 - u64::from(PAST_RUNS.unsigned_abs()));
+    assert!(started.elapsed() >= Duration::from_millis(200), "{:?}", started.elapsed());
+    assert_eq!(disk.hooks.rate_limiter.lock().overdue_files, 60 - u64::from(HISTORY_SORTED_RUNS.unsigned_abs()));
 }
 
 #[test]
-fn tables_keep_to_the_pace_for_as_long_as_their_engine_is_open() {
+fn flushes_are_rate_limited_and_closing_releases_the_hooks() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RocksDisk::new(dir.path(), RocksOptions::default());
-    let engine = opened(&disk);
-    engine.write(past(0..6000), false).unwrap();
-    // As if a little were written all the time.
-    disk.hooks.pace.lock().written(Instant::now() + Duration::from_hours(1), 0);
-    let begun = Instant::now();
+    let engine = open_engine(&disk);
+    engine.write(history_puts(0..6000), false).unwrap();
+    // Simulate continuous light client writes.
+    disk.hooks.rate_limiter.lock().record_client_write(Instant::now() + Duration::from_hours(1), 0);
+    let started = Instant::now();
     engine.flush().unwrap();
-    assert!(begun.elapsed() >= Duration::from_millis(200), "{:?}", begun.elapsed());
+    assert!(started.elapsed() >= Duration::from_millis(200), "{:?}", started.elapsed());
     drop(engine);
     assert_eq!(Arc::strong_count(&disk.hooks), 1);
 }
 
-/// Bytes that have been written to a file and not handed to the disk; none where the kernel is older than cachestat(2).
-fn held_back(file: &fs::File) -> Option<u64> {
+/// Dirty bytes of a file in the page cache. `None` on kernels without cachestat(2).
+fn dirty_bytes(file: &fs::File) -> Option<u64> {
     const CACHESTAT: libc::c_long = 451;
     let (whole, mut pages) = ([0_u64; 2], [0_u64; 5]);
-    // SAFETY: it reads two numbers and writes five, of which the second is that of dirty pages. The other call touches no memory.
+    // SAFETY: cachestat reads two numbers and writes five, the second being the dirty pages. sysconf touches no memory.
     let (result, page) =
         unsafe { (libc::syscall(CACHESTAT, file.as_raw_fd(), &raw const whole, &raw mut pages, 0), libc::sysconf(libc::_SC_PAGESIZE)) };
     (result == 0).then(|| pages[1] * page.unsigned_abs())
 }
 
-/// The last megabyte of each went at once, and every sync of the log waited for it.
+/// By default RocksDB writes back the last megabyte of a file at once, which delays fsyncs of the log.
 #[test]
-fn no_more_than_a_burst_of_a_table_waits_for_the_disk() {
+fn at_most_one_burst_of_an_sst_file_awaits_writeback() {
     let dir = tempfile::tempdir().unwrap();
     let probe = tempfile::tempfile_in(dir.path()).unwrap();
-    if fstatfs(&probe).unwrap().filesystem_type() != EXT4_SUPER_MAGIC || held_back(&probe).is_none() {
-        return eprintln!("skipped: it takes ext4 and Linux 6.5 to see what waits for the disk");
+    if fstatfs(&probe).unwrap().filesystem_type() != EXT4_SUPER_MAGIC || dirty_bytes(&probe).is_none() {
+        return eprintln!("skipped: counting dirty pages needs ext4 and Linux 6.5");
     }
     let disk = RocksDisk::new(dir.path(), RocksOptions::default());
-    let engine = opened(&disk);
-    let rows = past(0..3000);
+    let engine = open_engine(&disk);
+    let rows = history_puts(0..3000);
     engine.write(rows.clone(), false).unwrap();
-    // As if a little were written all the time: there is a rest after each burst, in which to look.
-    disk.hooks.pace.lock().written(Instant::now() + Duration::from_hours(1), 0);
+    // Simulate continuous light client writes. The delay after each burst leaves time to sample.
+    disk.hooks.rate_limiter.lock().record_client_write(Instant::now() + Duration::from_hours(1), 0);
     let most = std::thread::scope(|scope| {
         let flush = scope.spawn(|| engine.flush().unwrap());
-        let look = || files_of(dir.path(), "sst").find_map(|path| held_back(&fs::File::open(path).ok()?));
+        let look = || files_of(dir.path(), "sst").find_map(|path| dirty_bytes(&fs::File::open(path).ok()?));
         std::iter::from_fn(|| (!flush.is_finished()).then(look)).flatten().max()
     });
     assert!(most.is_some_and(|most| most <= 2 * BURST_BYTES), "{most:?} bytes");
@@ -134,71 +134,48 @@ fn no_more_than_a_burst_of_a_table_waits_for_the_disk() {
 }
 
 #[test]
-fn a_large_value_makes_no_long_rest() {
+fn large_value_is_rate_limited_burst_by_burst() {
     let hooks = Hooks::new();
-    // As if a little were written all the time.
-    hooks.pace.lock().written(Instant::now() + Duration::from_hours(1), 0);
-    let begun = Instant::now();
+    // Simulate continuous light client writes.
+    hooks.rate_limiter.lock().record_client_write(Instant::now() + Duration::from_hours(1), 0);
+    let started = Instant::now();
     hooks.wait(1 << 20);
-    let (taken, left) = (begun.elapsed(), hooks.pace.lock().rest(Instant::now(), 0));
+    let (taken, left) = (started.elapsed(), hooks.rate_limiter.lock().reserve(Instant::now(), 0));
     assert!(taken >= Duration::from_millis(240) && left <= Duration::from_millis(90), "{taken:?}, {left:?}");
 }
 
-/// A compaction of long keys filled the buffers sooner than they were written out, and every write stood still until one was free.
+/// Otherwise purging the history of long keys fills memtables faster than they are flushed, and all writes stall.
 #[test]
-fn tables_keep_up_with_what_a_compaction_deletes() {
+fn background_writes_raise_the_rate_but_do_not_start_limiting() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RocksDisk::new(dir.path(), RocksOptions::default());
-    let (engine, before) = (opened(&disk), Instant::now());
+    let (engine, before) = (open_engine(&disk), Instant::now());
     engine.keep_house(vec![Change { table: Table::OLD, key: vec![7; 1 << 20].into(), value: None }]).unwrap();
-    let mut pace = disk.hooks.pace.lock();
-    assert_eq!([(); 2].map(|()| pace.rest(before, 1 << 20)), [Duration::ZERO; 2], "no client would be disturbed");
-    pace.written(before, 0);
-    assert_eq!([(); 2].map(|()| pace.rest(before, 1 << 20).as_millis()), [0, 62]);
+    let mut rate_limiter = disk.hooks.rate_limiter.lock();
+    assert_eq!([(); 2].map(|()| rate_limiter.reserve(before, 1 << 20)), [Duration::ZERO; 2], "clients are idle");
+    rate_limiter.record_client_write(before, 0);
+    assert_eq!([(); 2].map(|()| rate_limiter.reserve(before, 1 << 20).as_millis()), [0, 62]);
 }
 
-#[test]
-fn who_writes_few_bytes_for_much_work_may_rest_often_and_a_reader_never() {
-    let dir = tempfile::tempdir().unwrap();
-    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
-    let engine = opened(&disk);
-    let chances = |work: &dyn Fn()| {
-        // As if a little were written all the time.
-        disk.hooks.pace.lock().written(Instant::now() + Duration::from_hours(1), 0);
-        *disk.hooks.eased.lock() = 0;
-        work();
-        *disk.hooks.eased.lock()
-    };
-    engine.write(past(0..3200), true).unwrap();
-    let read = chances(&|| {
-        assert!(engine.row(Table::OLD, &[0; 4]).is_some());
-        engine.view().unwrap().scan(Table::OLD, &[], None).unwrap().skip_to(&[0, 0, 9]).unwrap();
-    });
-    engine.write(gone(0..3200), false).unwrap();
-    let deletions = chances(&|| engine.flush().unwrap());
-    let merge_that_leaves_nothing = chances(&|| engine.reclaim().unwrap());
-    assert!(read == 0 && deletions >= 50 && merge_that_leaves_nothing >= 10, "{read}, {deletions}, {merge_that_leaves_nothing}");
-}
-
-/// It waited for RocksDB's recovery from the full disk, and that for it.
+/// A writer blocked inside RocksDB would deadlock with the recovery from a full disk.
 #[tokio::test]
-#[allow(clippy::await_holding_lock)] // against a thread of RocksDB's
-async fn who_waits_for_a_flush_goes_on_behind_it_or_is_told_that_it_has_found_no_room() {
+#[allow(clippy::await_holding_lock)] // the lock blocks a RocksDB thread
+async fn stalled_write_resumes_after_the_flush_or_fails_on_a_full_disk() {
     for is_full in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let disk = RocksDisk::new(dir.path(), RocksOptions { write_buffer_bytes: 1 << 20, ..RocksOptions::default() });
-        let engine = Arc::new(opened(&disk));
+        let engine = Arc::new(open_engine(&disk));
         for number in (0..200).filter(|_| is_full) {
             std::os::unix::fs::symlink("/dev/full", engine.db.path().join(format!("{number:06}.sst"))).unwrap();
         }
-        // A flush that is at leisure counts its rests, and so stands still while this is held.
-        disk.hooks.pace.lock().written(Instant::now() + Duration::from_hours(1), 0);
-        let held = disk.hooks.eased.lock();
+        // Holding the rate limiter's lock blocks the flush. The writer bypasses the rate limiter, so only the write stall can stop it.
+        let held = disk.hooks.rate_limiter.lock();
         let writer = engine.clone();
-        let writing = std::thread::spawn(move || (0..80).try_for_each(|n| writer.keep_house(past(n * 100..n * 100 + 100))));
-        until_merged(|| engine.db.property_int_value("rocksdb.is-write-stopped").unwrap(), |stopped| *stopped == Some(1)).await;
+        let write = move |rows: Vec<Change>| write_stall::write(&writer.db, writer.batch(&rows)?, || writer.batch(&rows));
+        let writing = std::thread::spawn(move || (0..80).map(|n| history_puts(n * 100..n * 100 + 100)).try_for_each(write));
+        wait_for(|| engine.db.property_int_value("rocksdb.is-write-stopped").unwrap(), |stopped| *stopped == Some(1)).await;
         drop(held);
-        until_merged(|| writing.is_finished(), |is_finished| *is_finished).await;
+        wait_for(|| writing.is_finished(), |is_finished| *is_finished).await;
         match writing.join().unwrap() {
             Ok(()) => assert!(!is_full && (0..8000_u32).all(|n| engine.row(Table::OLD, &n.to_be_bytes()).is_some())),
             Err(error) => assert!(is_full && error.to_string().contains("No space left"), "{error}"),
@@ -207,25 +184,13 @@ async fn who_waits_for_a_flush_goes_on_behind_it_or_is_told_that_it_has_found_no
 }
 
 #[test]
-fn housekeeping_puts_nobody_in_a_hurry() {
+fn compacted_sst_files_are_truncated_by_the_delete_scheduler() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RocksDisk::new(dir.path(), RocksOptions::default());
-    let (engine, now) = (opened(&disk), Instant::now());
-    engine.write(past(0..1), false).unwrap();
-    engine.keep_house(gone(0..300_000)).unwrap();
-    assert!(disk.hooks.pace.lock().is_leisurely(now) && engine.row(Table::OLD, &[0; 4]).is_none());
-    engine.write(gone(0..300_000), false).unwrap();
-    assert!(!disk.hooks.pace.lock().is_leisurely(now));
-}
-
-#[test]
-fn tables_that_have_been_merged_go_to_the_trash() {
-    let dir = tempfile::tempdir().unwrap();
-    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
-    let engine = opened(&disk);
-    engine.write(past(0..3000), true).unwrap();
+    let engine = open_engine(&disk);
+    engine.write(history_puts(0..3000), true).unwrap();
     let table = fs::File::open(files_of(dir.path(), "sst").next().unwrap()).unwrap();
-    engine.write(past(0..3000), true).unwrap();
+    engine.write(history_puts(0..3000), true).unwrap();
     engine.reclaim().unwrap();
     // A file that is only unlinked keeps its length for a process that has it open.
     let deadline = Instant::now() + Duration::from_secs(60);
@@ -236,77 +201,43 @@ fn tables_that_have_been_merged_go_to_the_trash() {
 }
 
 #[test]
-fn history_that_an_earlier_build_kept_in_levels_is_read_and_gives_its_room_back() {
-    let dir = tempfile::tempdir().unwrap();
-    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
-    let families = Table::ALL.map(|table| {
-        let mut options = disk.family(table).unwrap();
-        options.set_compaction_style(DBCompactionStyle::Level);
-        options.set_num_levels(7);
-        ColumnFamilyDescriptor::new(table.name(), options)
-    });
-    let db = DB::open_cf_descriptors(&disk.database().unwrap(), dir.path().join("state"), families).unwrap();
-    let earlier = RocksEngine::new(db, &disk);
-    earlier.write(past(0..2000), true).unwrap();
-    // These go to the lowest level, and the next ones stay above them.
-    earlier.reclaim().unwrap();
-    earlier.write(past(2000..4000), true).unwrap();
-    drop(earlier);
-
-    let engine = disk.open("state", Purpose::State).unwrap();
-    engine.write(gone(0..3900), true).unwrap();
-    let gives_back = |_| {
-        engine.reclaim().unwrap();
-        engine.size() < 2_000_000
-    };
-    assert!((0..10).any(gives_back), "{} bytes are left", engine.size());
-    let view = engine.view().unwrap();
-    let mut cursor = view.scan(Table::OLD, &[], None).unwrap();
-    for n in 3900..4000_u32 {
-        assert_eq!(cursor.row().unwrap().0, n.to_be_bytes());
-        cursor.advance().unwrap();
-    }
-    assert_eq!(cursor.row(), None);
-}
-
-#[test]
-fn forgotten_history_gives_its_room_back_while_more_is_written() {
+fn deleted_history_frees_disk_space_under_writes() {
     const ROWS: u32 = 200;
     let dir = tempfile::tempdir().unwrap();
     let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
-    let gives_back = |round: u32| {
-        let mut changes = past(round * ROWS..(round + 1) * ROWS);
-        changes.extend(gone(round.saturating_sub(1) * ROWS..round * ROWS));
+    let frees_space = |round: u32| {
+        let mut changes = history_puts(round * ROWS..(round + 1) * ROWS);
+        changes.extend(history_deletes(round.saturating_sub(1) * ROWS..round * ROWS));
         engine.write(changes, true).unwrap();
-        // Twelve megabytes have been written by then.
+        // By round 60, 12 MB have been written.
         round > 60 && engine.size() < 6_000_000
     };
-    assert!((0..1000).any(gives_back), "{} bytes are left", engine.size());
+    assert!((0..1000).any(frees_space), "{} bytes are left", engine.size());
 }
 
 #[tokio::test]
-async fn forgotten_history_gives_its_room_back_though_nothing_more_is_written() {
+async fn deleted_history_frees_disk_space_when_idle() {
     let dir = tempfile::tempdir().unwrap();
-    // A day is over in a second here.
-    let disk = RocksDisk { past_seconds: 1, ..RocksDisk::new(dir.path(), RocksOptions::default()) };
+    // Compact every second instead of every day.
+    let disk = RocksDisk { periodic_compaction_seconds: 1, ..RocksDisk::new(dir.path(), RocksOptions::default()) };
     let engine = disk.open("state", Purpose::State).unwrap();
-    engine.write(past(0..4000), true).unwrap();
-    engine.write(gone(0..3900), true).unwrap();
+    engine.write(history_puts(0..4000), true).unwrap();
+    engine.write(history_deletes(0..3900), true).unwrap();
     until_small(engine.as_ref()).await;
 }
 
 #[tokio::test]
-async fn many_keys_that_are_deleted_at_once_leave_nothing_for_ranges_to_go_through() {
+async fn mass_deletion_triggers_a_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
-    for rows in [past(0..10_000), gone(0..10_000)] {
+    for rows in [history_puts(0..10_000), history_deletes(0..10_000)] {
         engine.write(rows.into_iter().map(|row| Change { table: Table::CURRENT, ..row }).collect(), true).unwrap();
     }
     until_small(engine.as_ref()).await;
 }
 
-fn bare(table: Table, key: u32, lives: bool) -> Change {
-    Change { table, key: key.to_be_bytes().to_vec().into(), value: lives.then(Bytes::new) }
+fn empty_row(table: Table, key: u32, is_live: bool) -> Change {
+    Change { table, key: key.to_be_bytes().to_vec().into(), value: is_live.then(Bytes::new) }
 }
 
 fn keys(view: &dyn View, table: Table, start: u32, end: Option<u32>) -> Vec<u32> {
@@ -320,41 +251,41 @@ fn keys(view: &dyn View, table: Table, start: u32, end: Option<u32>) -> Vec<u32>
 }
 
 #[test]
-fn a_range_jumps_over_the_deleted_keys_that_an_earlier_one_has_gone_through() {
+fn scan_skips_tombstones_that_an_earlier_scan_crossed() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = opened(&RocksDisk::new(dir.path(), RocksOptions::default()));
+    let engine = open_engine(&RocksDisk::new(dir.path(), RocksOptions::default()));
     for table in [Table::CURRENT, Table::OLD, Table::LEASE_KEY] {
-        engine.write((0..3000).map(|key| bare(table, key, key == 1000)).collect(), false).unwrap();
+        engine.write((0..3000).map(|key| empty_row(table, key, key == 1000)).collect(), false).unwrap();
         assert_eq!(keys(engine.view().unwrap().as_ref(), table, 0, None), [1000]);
-        // Behind its back: only who goes through them finds these.
+        // Bypass the tombstone cache, so that only a scan that crosses the tombstones would find these keys.
         for key in [700_u32, 2700] {
             engine.db.put_cf(engine.family(table).unwrap(), key.to_be_bytes(), []).unwrap();
         }
-        engine.write(vec![bare(table, 500, true), bare(table, 1000, false), bare(table, 2000, true)], false).unwrap();
+        engine.write(vec![empty_row(table, 500, true), empty_row(table, 1000, false), empty_row(table, 2000, true)], false).unwrap();
         assert_eq!(keys(engine.view().unwrap().as_ref(), table, 0, None), [500, 2000]);
     }
 }
 
-/// Stretches die, single keys come back, and views of all ages read beside that.
+/// Keys are put and deleted at random while snapshots of different ages are scanned.
 #[test]
-fn ranges_among_many_deleted_keys_miss_no_living_one() {
+fn scans_over_tombstones_miss_no_live_key() {
     const KEYS: u32 = 2000;
-    let current = |key, lives| bare(Table::CURRENT, key, lives);
+    let current = |key, is_live| empty_row(Table::CURRENT, key, is_live);
     let dir = tempfile::tempdir().unwrap();
-    let engine = opened(&RocksDisk::new(dir.path(), RocksOptions::default()));
+    let engine = open_engine(&RocksDisk::new(dir.path(), RocksOptions::default()));
     let read = |view: &dyn View| {
         let (start, end) = (rand::random_range(0..KEYS / 2), rand::random::<bool>().then(|| rand::random_range(KEYS / 2..KEYS)));
-        let lives = |key: &u32| view.get(Table::CURRENT, &key.to_be_bytes()).unwrap().is_some();
-        assert_eq!(keys(view, Table::CURRENT, start, end), Vec::from_iter((start..end.unwrap_or(KEYS)).filter(lives)));
+        let is_live = |key: &u32| view.get(Table::CURRENT, &key.to_be_bytes()).unwrap().is_some();
+        assert_eq!(keys(view, Table::CURRENT, start, end), Vec::from_iter((start..end.unwrap_or(KEYS)).filter(is_live)));
     };
     engine.write((0..KEYS).map(|key| current(key, (600..640).contains(&key))).collect(), false).unwrap();
     std::thread::scope(|threads| {
         let reader = threads.spawn(|| (0..100).for_each(|_| read(engine.view().unwrap().as_ref())));
-        let (mut living, mut views) = (std::collections::VecDeque::new(), Vec::new());
+        let (mut live, mut views) = (std::collections::VecDeque::new(), Vec::new());
         while !reader.is_finished() {
             let key = rand::random_range(0..KEYS);
-            living.push_back(key);
-            let dead = (living.len() > 5).then(|| living.pop_front()).flatten().map(|key| current(key, false));
+            live.push_back(key);
+            let dead = (live.len() > 5).then(|| live.pop_front()).flatten().map(|key| current(key, false));
             engine.write(dead.into_iter().chain([current(key, true)]).collect(), rand::random_ratio(1, 500)).unwrap();
             views.push(engine.view().unwrap());
             if views.len() > 20 {
@@ -365,9 +296,9 @@ fn ranges_among_many_deleted_keys_miss_no_living_one() {
     });
 }
 
-/// 10,000 keys in two files and the buffer: written twice, and every other one deleted then.
-fn littered(disk: &RocksDisk) -> RocksEngine {
-    let engine = opened(disk);
+/// 10,000 keys spread over two SST files and the memtable: each is written twice, and every other one is then deleted.
+fn with_tombstones(disk: &RocksDisk) -> RocksEngine {
+    let engine = open_engine(disk);
     let row = |n: u32, value: Option<u8>| Change {
         table: Table::CURRENT,
         key: n.to_be_bytes().to_vec().into(),
@@ -378,17 +309,17 @@ fn littered(disk: &RocksDisk) -> RocksEngine {
     engine
 }
 
-/// An engine whose insides can be looked at.
-fn opened(disk: &RocksDisk) -> RocksEngine {
-    opened_with(disk, &disk.database().unwrap())
+/// Opens the concrete engine type, whose fields tests can inspect.
+fn open_engine(disk: &RocksDisk) -> RocksEngine {
+    open_engine_with(disk, &disk.db_options().unwrap())
 }
 
-fn opened_with(disk: &RocksDisk, options: &Options) -> RocksEngine {
-    let families = Table::ALL.map(|table| ColumnFamilyDescriptor::new(table.name(), disk.family(table).unwrap()));
+fn open_engine_with(disk: &RocksDisk, options: &Options) -> RocksEngine {
+    let families = Table::ALL.map(|table| ColumnFamilyDescriptor::new(table.name(), disk.cf_options(table).unwrap()));
     RocksEngine::new(DB::open_cf_descriptors(options, disk.root.join("state"), families).unwrap(), disk)
 }
 
-/// Reads what is left of the keys of [`littered`].
+/// Scans and checks the live keys of [`with_tombstones`].
 fn range(engine: &RocksEngine, start: &[u8]) {
     let view = engine.view().unwrap();
     let mut cursor = view.scan(Table::CURRENT, start, None).unwrap();
@@ -397,63 +328,38 @@ fn range(engine: &RocksEngine, start: &[u8]) {
         cursor.advance().unwrap();
     }
     assert_eq!(cursor.row(), None);
-    // To go on from the end leads nowhere.
+    // Advancing past the end is a no-op.
     cursor.advance().unwrap();
     assert_eq!(cursor.row(), None);
 }
 
 #[tokio::test]
-async fn what_ranges_pass_again_and_again_is_merged_away() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = littered(&RocksDisk::new(dir.path(), RocksOptions::default()));
-    // Neither backups nor a few ranges are a reason.
-    (0..40).for_each(|_| range(&engine, &[]));
-    (0..19).for_each(|_| range(&engine, &[0]));
-    assert!(engine.tidying.lock().is_none());
-    range(&engine, &[0]);
-    let rows_in_files = || engine.db.live_files().unwrap().iter().map(|file| file.num_entries).sum::<u64>();
-    until_merged(rows_in_files, |rows| *rows == 5000).await;
-    range(&engine, &[0]);
-}
-
-#[test]
-fn an_engine_that_is_closed_while_it_merges_for_readers_can_be_opened_at_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
-    let engine = littered(&disk);
-    engine.tidy_after(litter::STEP);
-    assert!(engine.tidying.lock().is_some());
-    drop(engine);
-    assert_eq!(disk.open("state", Purpose::State).unwrap().row(Table::CURRENT, &[0, 0, 0, 1]).unwrap()[..], [2]);
-}
-
-#[tokio::test]
-async fn history_that_is_merged_makes_no_large_file() {
+async fn history_compaction_keeps_sst_files_small() {
     const ROWS: u32 = 1500;
     let dir = tempfile::tempdir().unwrap();
     let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
-    let runs = PAST_RUNS.cast_unsigned();
-    (0..runs).for_each(|run| engine.write(past(run * ROWS..(run + 1) * ROWS), true).unwrap());
+    let runs = HISTORY_SORTED_RUNS.cast_unsigned();
+    (0..runs).for_each(|run| engine.write(history_puts(run * ROWS..(run + 1) * ROWS), true).unwrap());
     let sizes = || -> Vec<u64> { files_of(dir.path(), "sst").filter_map(|path| Some(path.metadata().ok()?.len())).collect() };
-    let sizes = until_merged(sizes, |sizes| sizes.len() < runs as usize).await;
-    assert!(sizes.iter().all(|size| *size < FILE_BYTES + (1 << 20)), "{sizes:?}");
+    let sizes = wait_for(sizes, |sizes| sizes.len() < runs as usize).await;
+    assert!(sizes.iter().all(|size| *size < TARGET_FILE_BYTES + (1 << 20)), "{sizes:?}");
 }
 
-/// Rows of 64 KiB that cannot be compressed.
+/// Puts of incompressible 64 KiB values.
 fn large(rows: Range<u32>) -> Vec<Change> {
     let value: Bytes = (0..8192).flat_map(|_| rand::random::<u64>().to_le_bytes()).collect();
     rows.map(|n| Change { table: Table::VALUE, key: n.to_be_bytes().to_vec().into(), value: Some(value.clone()) }).collect()
 }
 
 #[test]
-fn many_large_values_lie_still_until_some_are_dead_and_give_their_room_back_then() {
+fn defragmentation_rewrites_blob_files_only_when_they_hold_garbage() {
     const ROWS: u32 = 4800;
     let dir = tempfile::tempdir().unwrap();
-    let engine = opened(&RocksDisk::new(dir.path(), RocksOptions::default()));
+    let engine = open_engine(&RocksDisk::new(dir.path(), RocksOptions::default()));
     (0..ROWS).step_by(100).for_each(|n| engine.write(large(n..n + 100), false).unwrap());
     engine.reclaim().unwrap();
     let before: Vec<PathBuf> = files_of(dir.path(), "blob").collect();
-    // These lie among the keys of all files, and are merged with them.
+    // These keys are spread over all files, so all files are compacted.
     (1..9).for_each(|n| engine.write(large(n * 500..n * 500 + 1), true).unwrap());
     engine.reclaim().unwrap();
     assert!(before.len() > 30 && before.iter().all(|file| file.exists()), "{before:?}");
@@ -466,61 +372,42 @@ fn many_large_values_lie_still_until_some_are_dead_and_give_their_room_back_then
 }
 
 #[tokio::test]
-async fn large_values_give_their_room_back_without_a_defragmentation_though_some_in_every_file_live() {
+async fn blob_gc_frees_space_although_every_file_has_live_values() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = opened(&RocksDisk::new(dir.path(), RocksOptions::default()));
+    let engine = open_engine(&RocksDisk::new(dir.path(), RocksOptions::default()));
     let shortened = |row: Change| Change { value: row.value.map(|value| value.slice(..4 << 10)), ..row };
-    let all: Vec<Change> = large(0..u32::try_from(MANY_DEAD * 5 / 4).unwrap()).into_iter().map(shortened).collect();
+    let all: Vec<Change> = large(0..u32::try_from(MASS_DELETION_BLOBS * 5 / 4).unwrap()).into_iter().map(shortened).collect();
     all.chunks(256).for_each(|some| engine.write(some.to_vec(), true).unwrap());
-    until_merged(|| files_of(dir.path(), "sst").count(), |tables| *tables < 10).await;
+    wait_for(|| files_of(dir.path(), "sst").count(), |tables| *tables < 10).await;
     let (whole, live) = (engine.size(), |row: &&Change| row.key[3].is_multiple_of(16));
     engine.write(all.iter().filter(|row| !live(row)).map(|row| Change { value: None, ..row.clone() }).collect(), true).unwrap();
-    // Nothing is flushed any more, and writes are the occasion to look.
-    until_merged(|| engine.write(Vec::new(), false).map(|()| engine.size()).unwrap(), |size| *size < whole / 3).await;
+    // No more flushes happen, but even empty writes trigger the check for garbage.
+    wait_for(|| engine.write(Vec::new(), false).map(|()| engine.size()).unwrap(), |size| *size < whole / 3).await;
     assert!(all.iter().filter(live).all(|row| engine.row(row.table, &row.key) == row.value));
 }
 
 #[tokio::test]
-async fn dead_values_give_their_room_back_behind_old_files_in_which_all_live() {
+async fn blob_gc_reaches_garbage_behind_old_fully_live_files() {
     let dir = tempfile::tempdir().unwrap();
-    let engine = opened(&RocksDisk::new(dir.path(), RocksOptions::default()));
-    let (lasting, brief) = (large(0..400), large(400..1300));
-    engine.write(lasting.clone(), true).unwrap();
-    // One in each file lives on. Nobody has looked whether that is to be moved before all is known to be dead.
-    *engine.looked.lock() = Some(Instant::now() + Duration::from_hours(1));
-    for some in brief.chunks(100) {
+    let engine = open_engine(&RocksDisk::new(dir.path(), RocksOptions::default()));
+    let (long_lived, short_lived) = (large(0..400), large(400..1300));
+    engine.write(long_lived.clone(), true).unwrap();
+    // One value per file stays live. Suspend the periodic check until all garbage is known.
+    *engine.last_tuned.lock() = Some(Instant::now() + Duration::from_hours(1));
+    for some in short_lived.chunks(100) {
         engine.write(some.to_vec(), true).unwrap();
         engine.write(some[1..].iter().map(|row| Change { value: None, ..row.clone() }).collect(), true).unwrap();
     }
     engine.db.compact_range_cf(engine.family(Table::VALUE).unwrap(), None::<&[u8]>, None::<&[u8]>);
     assert!(engine.size() > 1300 << 16);
-    *engine.looked.lock() = None;
+    *engine.last_tuned.lock() = None;
     engine.write(Vec::new(), false).unwrap();
-    until_merged(|| engine.mover.blobs().bytes, |bytes| *bytes < 850 << 16).await;
-    assert!(lasting.iter().chain(brief.iter().step_by(100)).all(|row| engine.row(row.table, &row.key) == row.value));
+    wait_for(|| engine.blob_gc.blobs().bytes, |bytes| *bytes < 850 << 16).await;
+    assert!(long_lived.iter().chain(short_lived.iter().step_by(100)).all(|row| engine.row(row.table, &row.key) == row.value));
 }
 
 #[test]
-fn large_values_that_an_earlier_build_kept_under_their_keys_are_read_and_go_when_they_are_dead() {
-    let dir = tempfile::tempdir().unwrap();
-    let disk = RocksDisk::new(dir.path(), RocksOptions::default());
-    let families = [Table::CURRENT].map(|table| ColumnFamilyDescriptor::new(table.name(), disk.family(Table::VALUE).unwrap()));
-    let earlier = DB::open_cf_descriptors(&disk.database().unwrap(), dir.path().join("state"), families).unwrap();
-    let (family, rows) = (earlier.cf_handle(Table::CURRENT.name()).unwrap(), large(0..50));
-    rows.iter().for_each(|row| earlier.put_cf(family, &row.key, row.value.as_ref().unwrap()).unwrap());
-    earlier.flush_cf(family).unwrap();
-    drop(earlier);
-
-    let engine = opened(&disk);
-    engine.reclaim().unwrap();
-    assert!(rows.iter().all(|row| engine.row(Table::CURRENT, &row.key) == row.value));
-    engine.write(rows.into_iter().map(|row| Change { table: Table::CURRENT, value: None, ..row }).collect(), true).unwrap();
-    engine.reclaim().unwrap();
-    assert!(engine.size() < 2_500_000, "{} bytes are left", engine.size());
-}
-
-#[test]
-fn a_damaged_value_is_an_error() {
+fn corrupt_blob_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
     engine.write(large(0..20), true).unwrap();
@@ -535,22 +422,22 @@ fn a_damaged_value_is_an_error() {
 }
 
 #[test]
-fn an_engine_that_has_ceased_gives_no_room_back_and_says_so() {
+fn defragmentation_fails_after_background_work_is_stopped() {
     let dir = tempfile::tempdir().unwrap();
     let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
-    engine.write(past(0..3000), true).unwrap();
-    engine.write(gone(0..3000), true).unwrap();
+    engine.write(history_puts(0..3000), true).unwrap();
+    engine.write(history_deletes(0..3000), true).unwrap();
     engine.cease();
     assert_eq!(engine.reclaim().unwrap_err().kind(), io::ErrorKind::Interrupted);
     assert!(engine.size() > 2_000_000, "{} bytes are left", engine.size());
 }
 
 #[test]
-fn an_engine_that_a_crash_has_left_half_removed_is_found_again() {
+fn half_removed_engine_is_still_listed_after_a_crash() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RocksDisk::new(dir.path(), RocksOptions::default());
     drop(disk.open("state-1", Purpose::State).unwrap());
-    let files = removable(&dir.path().join("state-1")).unwrap();
+    let files = deletion_order(&dir.path().join("state-1")).unwrap();
     assert!(files.len() > 2, "{files:?}");
     for file in files {
         assert_eq!(disk.engines().unwrap(), ["state-1"], "{} is still there", file.display());
@@ -561,35 +448,35 @@ fn an_engine_that_a_crash_has_left_half_removed_is_found_again() {
 }
 
 #[tokio::test]
-async fn the_last_reader_of_a_merged_file_leaves_its_removal_to_others() {
+async fn last_reader_of_an_obsolete_file_does_not_delete_it_itself() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RocksDisk::new(dir.path(), RocksOptions::default());
-    let (mut options, remover) = (disk.database().unwrap(), Arc::new(Mutex::new(None)));
+    let (mut options, remover) = (disk.db_options().unwrap(), Arc::new(Mutex::new(None)));
     let last = remover.clone();
     options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Info, move |_, line| {
         if line.contains("table_file_deletion") {
             *last.lock() = Some(std::thread::current().id());
         }
     }));
-    let engine = opened_with(&disk, &options);
+    let engine = open_engine_with(&disk, &options);
     let tables = || files_of(dir.path(), "sst").count();
-    engine.write(past(0..100), true).unwrap();
+    engine.write(history_puts(0..100), true).unwrap();
     let view = engine.view().unwrap();
     let rows = view.scan(Table::OLD, b"", None).unwrap();
-    engine.write(past(0..100), true).unwrap();
+    engine.write(history_puts(0..100), true).unwrap();
     engine.reclaim().unwrap();
-    until_merged(tables, |tables| *tables == 2).await;
+    wait_for(tables, |tables| *tables == 2).await;
     drop(rows);
-    until_merged(tables, |tables| *tables == 1).await;
+    wait_for(tables, |tables| *tables == 1).await;
     drop(view);
     drop(engine);
     assert_ne!(remover.lock().unwrap(), std::thread::current().id());
 }
 
 #[test]
-fn a_glance_fails_for_what_is_not_in_memory_and_is_never_wrong() {
+fn memory_only_read_is_correct_or_fails() {
     let dir = tempfile::tempdir().unwrap();
-    let (disk, rows) = (RocksDisk::new(dir.path(), RocksOptions::default()), [past(0..1), large(0..1)].concat());
+    let (disk, rows) = (RocksDisk::new(dir.path(), RocksOptions::default()), [history_puts(0..1), large(0..1)].concat());
     // Whether a peek, a get and a scan have found a row.
     let finds = |engine: &RocksEngine, Change { table, key, value }: &Change| {
         let glance = engine.glance().unwrap();
@@ -597,23 +484,23 @@ fn a_glance_fails_for_what_is_not_in_memory_and_is_never_wrong() {
         let found = [engine.peek(*table, key).ok(), glance.get(*table, key).ok(), scanned.ok()];
         found.map(|found| found.inspect(|found| assert_eq!(found, value)).is_some())
     };
-    let engine = opened(&disk);
+    let engine = open_engine(&disk);
     engine.write(rows.clone(), false).unwrap();
     assert!(rows.iter().all(|row| finds(&engine, row) == [true; 3]));
     engine.flush().unwrap();
     drop(engine);
 
-    let (engine, [short, large]) = (opened(&disk), [&rows[0], &rows[1]]);
+    let (engine, [short, large]) = (open_engine(&disk), [&rows[0], &rows[1]]);
     assert_eq!(finds(&engine, large), [false; 3], "its file is not open");
-    assert!(matches!(engine.glance().unwrap().get(large.table, &large.key), Err(Error::Unreadable(_))), "that is no damage");
+    assert!(matches!(engine.glance().unwrap().get(large.table, &large.key), Err(Error::Unreadable(_))), "this is not corruption");
     assert!(rows.iter().all(|row| engine.row(row.table, &row.key) == row.value));
     assert_eq!(finds(&engine, short), [true; 3]);
     assert!(!dir.path().join("state/LOG").exists());
 
-    // A large value is in no cache but the kernel's, which may let it go at any time, and be quick to fetch it: so each is tried often.
+    // A large value is only in the page cache, which can evict or reload it at any time, so each case is retried.
     let values = fs::File::open(files_of(dir.path(), "blob").next().unwrap()).unwrap();
     if fstatfs(&values).unwrap().filesystem_type() != EXT4_SUPER_MAGIC {
-        return eprintln!("skipped the kernel's cache: it is known only of ext4 that it can be asked, and emptied");
+        return eprintln!("skipped the page cache cases: RWF_NOWAIT and eviction are only known to work on ext4");
     }
     let evict = || posix_fadvise(&values, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).is_ok();
     let fetch = || engine.view().unwrap().get(large.table, &large.key).is_ok();
@@ -623,13 +510,13 @@ fn a_glance_fails_for_what_is_not_in_memory_and_is_never_wrong() {
 }
 
 #[test]
-fn the_cache_keeps_nothing_of_files_that_are_gone() {
+fn block_cache_drops_blocks_of_deleted_files() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RocksDisk::new(dir.path(), RocksOptions::default());
     let engine = disk.open("state", Purpose::State).unwrap();
     // The same two megabytes, ten times over.
     for _ in 0..10 {
-        let rows: Vec<_> = past(0..2000).into_iter().map(|row| Change { table: Table::CURRENT, ..row }).collect();
+        let rows: Vec<_> = history_puts(0..2000).into_iter().map(|row| Change { table: Table::CURRENT, ..row }).collect();
         engine.write(rows.clone(), true).unwrap();
         assert!(rows.iter().all(|row| engine.row(row.table, &row.key) == row.value));
         engine.reclaim().unwrap();
@@ -638,7 +525,7 @@ fn the_cache_keeps_nothing_of_files_that_are_gone() {
 }
 
 #[test]
-fn a_walk_through_a_whole_table_leaves_the_cache_to_others() {
+fn full_scan_does_not_fill_the_block_cache() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RocksDisk::new(dir.path(), RocksOptions::default());
     let engine = disk.open("state", Purpose::State).unwrap();
@@ -658,34 +545,34 @@ fn a_walk_through_a_whole_table_leaves_the_cache_to_others() {
 }
 
 #[test]
-fn a_thrifty_engine_takes_memory_when_it_is_much_read_or_large() {
+fn low_memory_profile_grows_under_reads_or_with_a_large_state() {
     let dir = tempfile::tempdir().unwrap();
     let most = RocksOptions { is_thrifty: true, ..RocksOptions::default() };
     let [read, grown] = ["read", "grown"].map(|name| {
         fs::create_dir(dir.path().join(name)).unwrap();
-        littered(&RocksDisk::new(dir.path().join(name), most))
+        with_tombstones(&RocksDisk::new(dir.path().join(name), most))
     });
-    let cache_mib = |engine: &RocksEngine| engine.of_table(Table::CURRENT, "rocksdb.block-cache-capacity").unwrap() >> 20;
-    (1..thrift::MANY_ROWS / 5000).for_each(|_| range(&read, &[0]));
+    let cache_mib = |engine: &RocksEngine| engine.cf_property(Table::CURRENT, "rocksdb.block-cache-capacity").unwrap() >> 20;
+    (1..low_memory::GROW_CACHE_ROWS / 5000).for_each(|_| range(&read, &[0]));
     assert_eq!(cache_mib(&read), 4);
     (0..5000).for_each(|_| drop(read.peek(Table::CURRENT, b"a")));
     assert_eq!((cache_mib(&read), read.is_thrifty()), (256, true));
 
     let buffers_six_megabytes = || {
         grown.flush().unwrap();
-        (0..60).for_each(|n| grown.write(past(n * 100..n * 100 + 100), false).unwrap());
-        grown.of_table(Table::OLD, "rocksdb.num-entries-active-mem-table") == Some(6000)
+        (0..60).for_each(|n| grown.write(history_puts(n * 100..n * 100 + 100), false).unwrap());
+        grown.cf_property(Table::OLD, "rocksdb.num-entries-active-mem-table") == Some(6000)
     };
     assert!(!buffers_six_megabytes());
-    grown.write(large(0..u32::try_from(thrift::SMALL_BYTES >> 16).unwrap()), true).unwrap();
-    *grown.looked.lock() = None;
-    grown.write(past(0..1), false).unwrap();
+    grown.write(large(0..u32::try_from(low_memory::MAX_SMALL_STATE_BYTES >> 16).unwrap()), true).unwrap();
+    *grown.last_tuned.lock() = None;
+    grown.write(history_puts(0..1), false).unwrap();
     assert_eq!((cache_mib(&grown), grown.is_thrifty(), buffers_six_megabytes()), (256, false, true));
 }
 
-/// A member that was started while its syncs failed took its state for damaged.
+/// Otherwise a member that starts while fsync fails would consider its state corrupt.
 #[test]
-fn what_cannot_be_read_is_lost_and_what_cannot_be_written_is_not() {
+fn only_read_errors_count_as_data_loss() {
     for (error, expected) in [
         ("IO error: While pread offset 0 len 53: state-1/000012.sst: Input/output error", true),
         ("IO error: No such file or directory: While open a file for random read: state-1/000012.sst", true),
@@ -694,6 +581,6 @@ fn what_cannot_be_read_is_lost_and_what_cannot_be_written_is_not() {
         ("IO error: While open a file for appending: state-1/000018.log: Input/output error", false),
         ("IO error: While fdatasync: state-1/MANIFEST-000048: Input/output error", false),
     ] {
-        assert_eq!(super::is_lost(error), expected, "{error}");
+        assert_eq!(super::is_data_loss(error), expected, "{error}");
     }
 }
