@@ -1,32 +1,32 @@
-//! What can be wrong with a request, in etcd's words: its clients match on them.
+//! Request errors. The texts are etcd's, because its clients match on them.
 
 use thiserror::Error;
 
-/// The answer of everything that reads or changes the tables.
+/// The result of reading or changing the tables.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// The gRPC status a client of etcd expects beside the text.
+/// The gRPC status code that etcd clients expect with an error text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Code {
     /// The request itself is wrong.
     InvalidArgument,
-    /// A revision or a time outside what there is.
+    /// A revision or TTL is out of range.
     OutOfRange,
-    /// What was named does not exist.
+    /// The object does not exist.
     NotFound,
     /// The state does not allow it.
     FailedPrecondition,
     /// The database is full.
     ResourceExhausted,
-    /// The user may not.
+    /// The user lacks permission.
     PermissionDenied,
-    /// Nobody knows who is asking.
+    /// The caller is not authenticated.
     Unauthenticated,
     /// etcd has no code for it.
     Unknown,
-    /// The member itself is in trouble.
+    /// The member has an internal fault.
     Internal,
-    /// Data is not what it was.
+    /// Data is corrupt.
     DataLoss,
 }
 
@@ -39,10 +39,10 @@ pub enum Error {
     /// `ignore_value` or `ignore_lease` on a key that is not there, or an empty operation in a transaction.
     #[error("etcdserver: key not found")]
     KeyNotFound,
-    /// A value beside `ignore_value`.
+    /// A value was given together with `ignore_value`.
     #[error("etcdserver: value is provided")]
     ValueProvided,
-    /// A lease beside `ignore_lease`.
+    /// A lease was given together with `ignore_lease`.
     #[error("etcdserver: lease is provided")]
     LeaseProvided,
     /// A transaction longer than the limit.
@@ -66,18 +66,20 @@ pub enum Error {
     /// The id of the lease is taken.
     #[error("etcdserver: lease already exists")]
     LeaseExists,
-    /// More seconds than a lease may have.
+    /// The TTL exceeds the maximum.
     #[error("etcdserver: too large lease TTL")]
     LeaseTtlTooLarge,
-    /// More bytes than a request may have.
+    /// The request exceeds the size limit.
     #[error("etcdserver: request is too large")]
     RequestTooLarge,
-    /// An answer that no message can hold, or none of a transaction that writes.
+    /// The response exceeds the gRPC message limit, or the lower limit for writes.
     #[error("grpc: trying to send message larger than max ({bytes} vs. {most})")]
+    // RENAME: ResponseTooLarge
     AnswerTooLarge {
-        /// What it has come to.
+        /// The size reached so far.
         bytes: usize,
-        /// What it may have.
+        /// The limit in bytes.
+        // RENAME: max
         most: usize,
     },
     /// The quota is used up.
@@ -95,7 +97,7 @@ pub enum Error {
     /// The name is taken.
     #[error("etcdserver: user name already exists")]
     UserExists,
-    /// A name is missing, or the client has not said who it is.
+    /// The name is empty, or the client is not authenticated.
     #[error("etcdserver: user name is empty")]
     UserEmpty,
     /// No such user.
@@ -113,13 +115,13 @@ pub enum Error {
     /// Wrong name or wrong password.
     #[error("etcdserver: authentication failed, invalid user ID or password")]
     AuthFailed,
-    /// The user has no password, so that none is right.
+    /// The user was created without a password.
     #[error("auth: authentication failed, password was given for no password user")]
     NoPasswordUser,
-    /// A password longer than the hash looks at.
+    /// The password is longer than bcrypt supports.
     #[error("bcrypt: password length exceeds 72 bytes")]
     PasswordTooLong,
-    /// A grant without saying of what.
+    /// A grant request has no permission in it.
     #[error("etcdserver: permission not given")]
     PermissionNotGiven,
     /// The user's roles do not allow it.
@@ -131,16 +133,16 @@ pub enum Error {
     /// The role has not got the permission.
     #[error("etcdserver: permission is not granted to the role")]
     PermissionNotGranted,
-    /// Nobody can log in while authentication is off.
+    /// Logging in requires authentication to be enabled.
     #[error("etcdserver: authentication is not enabled")]
     AuthNotEnabled,
-    /// A token that nobody has been given, or whose time is up.
+    /// The token is unknown or has expired.
     #[error("etcdserver: invalid auth token")]
     InvalidAuthToken,
-    /// A change that would lock everybody out, or a permission of no keys.
+    /// The change would lock out `root`, or the permission covers no key.
     #[error("etcdserver: invalid auth management")]
     InvalidAuthManagement,
-    /// Users or roles have changed since it was found out who asks.
+    /// Users or roles have changed since the caller was authenticated.
     #[error("etcdserver: revision of auth store is old")]
     AuthOldRevision,
     /// The command was meant for another leader's term than the one it was appended in.
@@ -151,30 +153,30 @@ pub enum Error {
         /// The term of the entry.
         term: u64,
     },
-    /// Nobody waits for the answer any more, or has room for it.
+    /// The client has gone, or the memory budget for its response is exhausted.
     #[error("context canceled")]
+    // RENAME: Canceled
     Abandoned,
-    /// A command that only a later version knows. Its member cannot go on: others have not passed over it.
-    #[error("etcdserver: a command without an operation that this version knows")]
+    /// A command from a later version. The member must stop instead of skipping it, because other members have applied it.
+    #[error("etcdserver: the command has no operation that this version supports")]
     UnknownCommand,
-    /// The rows are not what they should be, or are lost.
+    /// The stored rows are corrupt or missing.
     #[error("etcdserver: state: {0}")]
     State(String),
-    /// The rows could not be read now, though they may be sound.
+    /// The rows could not be read this time, but may be intact.
     #[error("etcdserver: state: {0}")]
     Unreadable(String),
 }
 
 impl From<Error> for std::io::Error {
-    /// For hosts: what they read and write is rows, and trouble with those is trouble with the disk. [`Error::State`] is
-    /// [`InvalidData`](std::io::ErrorKind::InvalidData).
+    /// For the store, which treats these as disk errors. [`Error::State`] becomes [`InvalidData`](std::io::ErrorKind::InvalidData).
     fn from(error: Error) -> Self {
         if matches!(error, Error::State(_)) { Self::new(std::io::ErrorKind::InvalidData, error) } else { Self::other(error) }
     }
 }
 
 impl Error {
-    /// Whether it is this member's own, and no answer: another may not have met it.
+    /// Whether this is a fault of this member and not a deterministic result, so that other members may not have hit it.
     #[must_use]
     pub fn is_local(&self) -> bool {
         matches!(self, Self::State(_) | Self::Unreadable(_) | Self::UnknownCommand)

@@ -1,7 +1,7 @@
-//! A checksum over all readable revisions, computed as etcd computes it, so that two members, or a member and an etcd that
-//! was given the same writes, can be compared.
+//! Hashes of the state. HashKV is computed exactly as in etcd, so a member can be compared with another or with an etcd that got the
+//! same writes.
 
-use crate::ordered::Found;
+use crate::by_revision::KeyVersion;
 use crate::read::Reader;
 use crate::record::{Record, split_old_key};
 use crate::span::Span;
@@ -22,31 +22,31 @@ pub struct KvHash {
     pub revision: i64,
 }
 
-/// Which rows count.
+/// Selects the versions that HashKV covers.
 ///
-/// What is younger than the compaction counts always. What is older counts only if it can still be read at the revision asked for;
-/// and when nothing at all can be read there, everything that the compaction left counts. Tombstones as old as the compaction do not
-/// count. These are etcd's rules (`HashByRev`), odd corner and all.
+/// Versions newer than the compaction always count. Older ones count only if they are readable at the requested revision. If no key at all
+/// is readable there, everything that the compaction kept counts. Tombstones at the compacted revision do not count. These are the rules
+/// of etcd's `HashByRev`, including that corner case.
 #[derive(Clone, Copy)]
-struct Rule {
+struct HashFilter {
     at: i64,
     compacted: i64,
-    /// Something can be read there.
+    /// Whether any key is readable at `at`.
     readable: bool,
 }
 
-impl Rule {
-    fn counts(self, found: &Found<'_>) -> bool {
-        let main = found.revision.main;
+impl HashFilter {
+    fn counts(self, version: &KeyVersion<'_>) -> bool {
+        let main = version.revision.main;
         if main > self.compacted {
             return main <= self.at;
         }
-        let moment = if self.readable { self.at } else { self.compacted };
-        found.record.is_some() && found.newer.is_none_or(|by| by.main > moment)
+        let visible_at = if self.readable { self.at } else { self.compacted };
+        version.record.is_some() && version.newer.is_none_or(|by| by.main > visible_at)
     }
 }
 
-/// What a checksum becomes when so many zeros follow.
+/// Extends a CRC by `count` zero bytes.
 fn with_zeros(mut sum: u32, mut count: usize) -> u32 {
     while count > 0 {
         let some = &ZEROS[..count.min(ZEROS.len())];
@@ -59,32 +59,31 @@ fn with_zeros(mut sum: u32, mut count: usize) -> u32 {
 impl Reader<'_> {
     /// The checksum up to `revision`; 0 for the newest.
     ///
-    /// It goes over rows in the order of their revisions, and they are come upon by key: each is summed up on its own, and only lengths and
-    /// sums are sorted. They can be put together, since a text changes the same bits of a sum, compared to as many zeros, whatever went
-    /// before it.
+    /// The hash covers rows in revision order, but they are scanned in key order. So each row gets its own CRC, and only lengths and CRCs are
+    /// sorted. CRCs are linear: appending a row equals appending as many zeros and XORing in the row's own CRC.
     pub fn hash(&self, revision: i64) -> Result<KvHash> {
         if revision > 0 && revision < self.compacted {
             return Err(Error::Compacted);
         }
         let at = self.resolve(revision)?;
-        let mut rule = Rule { at, compacted: self.compacted, readable: false };
+        let mut filter = HashFilter { at, compacted: self.compacted, readable: false };
         self.visit(Span::From(&[]), at, &mut |_, _| {
-            rule.readable = true;
+            filter.readable = true;
             Ok(ControlFlow::Break(()))
         })?;
         let mut hash = crc32c::crc32c(b"key");
         self.sorted::<(u32, u32), Error>(
             &mut || Ok(()),
-            &mut |found| {
-                if !rule.counts(found) {
+            &mut |version| {
+                if !filter.counts(version) {
                     return Ok(None);
                 }
-                let (key, message) = (found.row_key(), found.message());
+                let (key, message) = (version.row_key(), version.message());
                 let length = u32::try_from(key.bytes().len() + message.length());
                 let length = length.map_err(|_| Error::State("a row is too long for a checksum".into()))?;
-                // Sums are kept inverted. This one begins without a bit, so that zeros would leave it alone: what it becomes is the row's doing.
-                let begun = crc32c::crc32c_append(!0, key.bytes());
-                let changed = !message.parts(&found.value(self.view)?).iter().fold(begun, |sum, part| crc32c::crc32c_append(sum, part));
+                // The library inverts the CRC register. Starting from !0 gives a zero register, so the result is only this row's contribution.
+                let initial = crc32c::crc32c_append(!0, key.bytes());
+                let changed = !message.parts(&version.value(self.view)?).iter().fold(initial, |sum, part| crc32c::crc32c_append(sum, part));
                 Ok(Some((length, changed)))
             },
             &mut |_, (length, changed)| {
@@ -95,17 +94,17 @@ impl Reader<'_> {
         Ok(KvHash { hash, compacted: self.compacted, revision: at })
     }
 
-    /// The checksum of every row that is kept: of keys, their past, leases, users and roles, as etcd's `Hash` sums up its database
-    /// file. Members whose builds have stored the same alike, and that have given the same compacted rows back, have the same.
+    /// A checksum of all stored keys, history, leases, users and roles, the counterpart of etcd's `Hash`. It matches between members that use
+    /// the same storage layout and have purged the same compacted rows.
     pub fn hash_everything(&self) -> Result<u32> {
         let mut hash = 0;
-        // Counters are left out: among them stands what only this member knows.
+        // META is skipped because it also holds member-specific state.
         for table in Table::ALL.into_iter().filter(|table| *table != Table::META) {
             hash = crc32c::crc32c_append(hash, table.name().as_bytes());
             let mut cursor = self.view.scan(table, &[], None)?;
             let mut latest = (table == Table::OLD).then(|| self.view.scan(Table::CURRENT, &[], None)).transpose()?;
             while let Some((key, value)) = cursor.row() {
-                self.still_wanted()?;
+                self.check_canceled()?;
                 if !latest.as_mut().map_or(Ok(false), |latest| is_latest(key, latest.as_mut()))? {
                     hash = crc32c::crc32c_append(hash, key);
                     hash = crc32c::crc32c_append(hash, value);
@@ -117,8 +116,8 @@ impl Reader<'_> {
     }
 }
 
-/// Whether a row of history is its key's latest record as well: one that is being superseded may have been stored in its new place already,
-/// see [`crate::Pending::store`]. Rows must be asked about in their order: `latest` goes along with them.
+/// Whether a history row is a copy of its key's current record: see [`crate::Pending::store`]. Must be called in key order, because it
+/// advances `latest`.
 fn is_latest(row: &[u8], latest: &mut dyn Cursor) -> Result<bool> {
     let (key, revision) = split_old_key(row)?;
     latest.skip_to(&key)?;

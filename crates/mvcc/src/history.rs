@@ -1,7 +1,9 @@
-//! What happened: events read back from the log, for watchers that begin in the past or fell behind.
+//! Reads past events, for watchers that start at an old revision or have fallen behind.
 
 use crate::read::Reader;
-use crate::record::{LogRow, Record, Revision, behind_old, log_key, old_key, old_prefix, shared_key_value, split_log_key, split_old_key};
+use crate::record::{
+    LogRow, Record, Revision, log_key, old_key, old_prefix, old_upper_bound, shared_key_value, split_log_key, split_old_key,
+};
 use crate::span::Span;
 use crate::table::Table;
 use crate::{Error, Result};
@@ -10,17 +12,18 @@ use std::collections::BTreeSet;
 use tricorn_proto::mvccpb::event::EventType;
 use tricorn_proto::mvccpb::{Event, KeyValue};
 
-/// To pass so many bytes costs about as much as to look at a row.
-const LOOK_BYTES: usize = 512;
+/// Scanning this many bytes costs about as much as one more row.
+const BYTES_PER_ROW_COST: usize = 512;
 
-/// How much to read. It stops at the end of the revision in which one of the numbers is passed.
+/// Limits on one read. It stops at the end of the revision that exceeds one of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HistoryLimits {
-    /// Log rows looked at.
+    /// Log rows scanned.
     pub rows: usize,
     /// Bytes of the events found.
     pub bytes: usize,
-    /// What the keys were before, too. Of a revision that has deleted very much that is very much.
+    /// Whether events include `prev_kv`, which can be very large for a revision that deleted many keys.
+    // RENAME: prev_kv
     pub previous: bool,
 }
 
@@ -30,17 +33,17 @@ impl Default for HistoryLimits {
     }
 }
 
-/// A run of revisions.
+/// The events of consecutive revisions.
 #[derive(Debug, Default)]
 pub struct History {
     /// Revisions that have matching events, in order, each complete.
     pub revisions: Vec<(i64, Vec<Event>)>,
-    /// The first revision that was not looked at.
+    /// The first revision that was not scanned.
     pub next: i64,
 }
 
 impl History {
-    /// Adds the next event. Gives the bytes that it takes in memory: of short keys and values that is many times their own.
+    /// Appends an event. Returns its size in memory, which for short keys and values is mostly overhead.
     fn push(&mut self, revision: Revision, event: Event) -> usize {
         let values = [&event.kv, &event.prev_kv].into_iter().flatten().map(|kv| kv.value.len());
         let bytes = size_of::<Event>() + event.kv.as_ref().map_or(0, |kv| kv.key.len()) + values.sum::<usize>();
@@ -53,7 +56,7 @@ impl History {
 }
 
 impl Reader<'_> {
-    /// The events of `spans` keys from revision `from` on, up to the newest.
+    /// The events of the keys in `span` from revision `from` on, found by scanning the log.
     pub fn history(&self, from: i64, span: Span<'_>, limits: HistoryLimits) -> Result<History> {
         if from < self.compacted {
             return Err(Error::Compacted);
@@ -78,11 +81,12 @@ impl Reader<'_> {
         Ok(found)
     }
 
-    /// The same for a span that has seen few changes: they are found by its keys, however many other keys have changed. None if they are more than
-    /// `limits.rows`, if more than `looks` rows would have to be looked at, or if `from` is not behind the compacted revision, of which only the log
-    /// knows all. A key costs two looks beside its changes, however many versions it has from before.
-    pub fn history_of_few(&self, from: i64, span: Span<'_>, limits: HistoryLimits, looks: usize) -> Result<Option<History>> {
-        let Some(versions) = (if from > self.compacted { self.versions(from, span, limits.rows, looks)? } else { None }) else {
+    /// The same events, found by key instead of through the log. This is cheap for a span with few changes, however busy other keys are: a
+    /// key costs two rows plus its changes. Returns `None` if there are more than `limits.rows` events, if more than `max_scanned` rows
+    /// would be scanned, or if `from` is not after the compacted revision, whose complete events are only in the log.
+    // RENAME: history_by_key
+    pub fn history_of_few(&self, from: i64, span: Span<'_>, limits: HistoryLimits, max_scanned: usize) -> Result<Option<History>> {
+        let Some(versions) = (if from > self.compacted { self.versions(from, span, limits.rows, max_scanned)? } else { None }) else {
             return Ok(None);
         };
         let (mut found, mut bytes, mut last) = (History { revisions: Vec::new(), next: self.revision + 1 }, 0, 0);
@@ -99,14 +103,14 @@ impl Reader<'_> {
         Ok(Some(found))
     }
 
-    /// When the keys of a span were written or deleted since `from`, unless that was more than `most` times, or takes more than `looks` to find out.
-    fn versions(&self, from: i64, span: Span<'_>, most: usize, looks: usize) -> Result<Option<BTreeSet<Revision>>> {
+    /// The revisions since `from` that changed a key of the span. `None` if there are more than `max` or finding them exceeds `max_scanned`.
+    fn versions(&self, from: i64, span: Span<'_>, max: usize, max_scanned: usize) -> Result<Option<BTreeSet<Revision>>> {
         let end = match span {
             Span::One(key) => Some([key, &[0]].concat()),
             Span::Until(start, end) => Some(end.max(start).to_vec()),
             Span::From(_) => None,
         };
-        let (mut versions, mut looked) = (BTreeSet::new(), 0);
+        let (mut versions, mut scanned) = (BTreeSet::new(), 0);
         let (old_start, old_end) = (old_prefix(span.start()), end.as_deref().map(old_prefix));
         for (table, start, end) in [(Table::CURRENT, span.start(), end), (Table::OLD, &old_start[..], old_end)] {
             let mut cursor = self.view.scan(table, start, end.as_deref())?;
@@ -115,16 +119,16 @@ impl Reader<'_> {
                     true => split_old_key(key).map(|(key, revision)| (Some(key), revision))?,
                     false => (None, Record::decode(row)?.modified),
                 };
-                looked += 1 + (key.len() + row.len()) / LOOK_BYTES;
+                scanned += 1 + (key.len() + row.len()) / BYTES_PER_ROW_COST;
                 if revision.main >= from {
                     versions.insert(revision);
                 }
-                if looked > looks || versions.len() > most {
+                if scanned > max_scanned || versions.len() > max {
                     return Ok(None);
                 }
                 match version_of.filter(|_| revision.main < from) {
-                    // The newest come first.
-                    Some(key) => cursor.skip_to(&behind_old(&key))?,
+                    // Versions sort newest first, so the remaining ones are too old.
+                    Some(key) => cursor.skip_to(&old_upper_bound(&key))?,
                     None => cursor.advance()?,
                 }
             }
@@ -132,7 +136,7 @@ impl Reader<'_> {
         Ok(Some(versions))
     }
 
-    /// None for a put at the compacted revision that its own transaction has undone: the record goes, and its log row stays.
+    /// `None` for a put at the compacted revision that its own transaction overwrote: its record is purged, but its log row stays.
     fn event(&self, revision: Revision, row: &LogRow<'_>, previous: bool) -> Result<Option<Event>> {
         let key = Bytes::copy_from_slice(row.key);
         let prev_kv = match row.previous.main {
@@ -153,7 +157,7 @@ impl Reader<'_> {
         Ok(Some(Event { r#type: EventType::Put.into(), kv: Some(shared_key_value(key, &record, self.view)?), prev_kv }))
     }
 
-    /// What a revision has made of a key, wherever that lies by now; an empty row of a deletion.
+    /// The record that `revision` wrote for a key, whether current or superseded. An empty row is a tombstone.
     pub(crate) fn row_at(&self, key: &[u8], revision: Revision) -> Result<Option<Bytes>> {
         match self.current(key)? {
             Some(current) if Record::decode(&current)?.modified == revision => Ok(Some(current)),

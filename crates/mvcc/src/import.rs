@@ -1,4 +1,4 @@
-//! Taking over the history of another etcd, revision by revision, as its database has it.
+//! Imports the content of an etcd database, revision by revision.
 
 use crate::auth::{AuthState, rows};
 use crate::lease::Lease;
@@ -13,11 +13,11 @@ use bytes::Bytes;
 use tricorn_proto::authpb::{Role, User};
 use tricorn_proto::mvccpb::KeyValue;
 
-/// The length of a revision's key in etcd's database, without the mark of a deletion.
-const KEY: usize = 17;
-const DELETED: u8 = b't';
+/// The length of a revision key in etcd's database, without the tombstone marker.
+const REVISION_KEY_BYTES: usize = 17;
+const TOMBSTONE_MARKER: u8 = b't';
 
-/// What has been taken over so far.
+/// The progress of an import.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Import {
     /// The newest revision; 0 before the first row.
@@ -32,7 +32,7 @@ impl Import {
         self.rows
     }
 
-    /// Takes one row of etcd's `key` bucket; they come in the order of their keys, which is that of revisions.
+    /// Imports one row of etcd's `key` bucket. Rows must arrive in revision order.
     pub fn row(&mut self, pending: &mut Pending<'_>, key: &[u8], kv: KeyValue) -> Result<()> {
         let (revision, deleted) = split(key)?;
         if revision <= self.last {
@@ -42,7 +42,7 @@ impl Import {
             )));
         }
         self.last = revision;
-        // `etcdutl snapshot restore --bump-revision` leaves such a row, and no compaction takes it away.
+        // `etcdutl snapshot restore --bump-revision` leaves an empty row that no compaction removes.
         if kv == KeyValue::default() {
             return Ok(());
         }
@@ -51,69 +51,68 @@ impl Import {
         }
         self.rows += 1;
         let row = (!deleted).then(|| {
-            let value = pending.place(revision, &kv.value);
+            let value = pending.store_value(revision, &kv.value);
             Record { create: kv.create_revision, modified: revision, version: kv.version, lease: kv.lease, value }.encode()
         });
         let before = pending.get(Table::CURRENT, &kv.key)?;
         Writer::new(pending, revision.main, 0).replace(&kv.key, revision, before.as_ref(), row).map(drop)
     }
 
-    /// Takes one lease over; `remaining` seconds are left of it, 0 when it is full.
+    /// Imports a lease with `remaining` seconds left. 0 means the full TTL.
     pub fn lease(&self, pending: &mut Pending<'_>, id: i64, granted: i64, remaining: i64) {
         let lease = Lease { id, granted: granted.max(1), remaining: remaining.max(0), grant: 0 };
         pending.put(Table::LEASE, Bytes::copy_from_slice(&lease_key(id)), lease.encode());
     }
 
-    /// Takes a user over, as etcd's `authUsers` bucket has it.
+    /// Imports a user from etcd's `authUsers` bucket.
     pub fn user(&self, pending: &mut Pending<'_>, user: &User) {
         rows::put(pending, user);
     }
 
-    /// Takes a role over, as etcd's `authRoles` bucket has it.
+    /// Imports a role from etcd's `authRoles` bucket.
     pub fn role(&self, pending: &mut Pending<'_>, role: &Role) {
         rows::put(pending, role);
     }
 
-    /// Takes over whether users and roles count.
+    /// Imports the auth state.
     pub fn auth(&self, pending: &mut Pending<'_>, state: AuthState) {
         state.write(pending);
     }
 
-    /// Ends it: `compacted` is the revision of the last compaction, -1 when there was none. The newest revision is returned.
+    /// Finishes the import and returns the newest revision. `compacted` is the revision of the last compaction, or -1.
     pub fn finish(self, pending: &mut Pending<'_>, compacted: i64) -> i64 {
         let revision = self.last.main.max(compacted).max(1);
-        pending.count(REVISION, revision);
+        pending.set_counter(REVISION, revision);
         if compacted >= 0 {
-            pending.count(COMPACTED, compacted);
+            pending.set_counter(COMPACTED, compacted);
         }
         revision
     }
 }
 
-/// Moves the newest revision `by` forward, as if that many writes had been made, and with `compacted` makes all before it unreadable:
-/// whoever has watched a state that a backup does not have must begin anew, and does when its revision is too old. The newest revision
-/// is returned.
+/// Advances the newest revision `by` revisions and returns it. With `compacted`, also marks all earlier revisions as compacted, which
+/// forces clients that watched a state newer than the restored backup to list again.
 pub fn bump(pending: &mut Pending<'_>, by: i64, compacted: bool) -> Result<i64> {
     let revision = newest(pending)?.saturating_add(by.max(0));
-    pending.count(REVISION, revision);
+    pending.set_counter(REVISION, revision);
     if compacted {
-        pending.count(COMPACTED, revision);
+        pending.set_counter(COMPACTED, revision);
     }
     Ok(revision)
 }
 
-/// Takes all alarms away: they are about members that a restored group does not have.
+/// Clears all alarms, since they refer to members that a restored cluster does not have.
 pub fn drop_alarms(pending: &mut Pending<'_>) {
     pending.delete(Table::META, Bytes::from_static(ALARMS));
 }
 
 /// A revision of etcd's database: eight bytes, `_`, eight bytes, and `t` when it is a deletion.
 fn split(key: &[u8]) -> Result<(Revision, bool)> {
-    let damaged = || Error::State(format!("a revision's key of {} bytes", key.len()));
+    let damaged = || Error::State(format!("invalid revision key of {} bytes", key.len()));
     let number = |at: usize| key.get(at..at + 8).and_then(|bytes| bytes.try_into().ok()).map(i64::from_be_bytes).ok_or_else(damaged);
-    let deleted = match key.get(KEY..) {
+    let deleted = match key.get(REVISION_KEY_BYTES..) {
         Some([]) => false,
-        Some([DELETED]) => true,
+        Some([TOMBSTONE_MARKER]) => true,
         _ => return Err(damaged()),
     };
     let (main, sub) = (number(0)?, u32::try_from(number(9)?).map_err(|_| damaged())?);

@@ -1,7 +1,7 @@
-//! Leases as the log knows them: granted seconds, and what was left of them when the leader last wrote it down.
+//! The replicated state of leases: the granted TTL, and the remaining TTL at the leader's last checkpoint. Expiry is up to the store.
 
 use crate::pending::Pending;
-use crate::read::{ANSWER_BYTES, Reader, Room, header};
+use crate::read::{MAX_RESPONSE_BYTES, Reader, ResponseSize, header};
 use crate::record::{lease_key, read_i64};
 use crate::table::{Table, View};
 use crate::write::Writer;
@@ -19,15 +19,17 @@ pub struct Lease {
     pub id: i64,
     /// Seconds it was granted for, and is renewed to.
     pub granted: i64,
-    /// Seconds that were left at the last checkpoint; 0 when it was full.
+    /// Seconds remaining at the last checkpoint. 0 means the full TTL.
     pub remaining: i64,
-    /// The index of the entry that granted it, which tells it from others that have had its id; 0 when it was imported.
+    /// The index of the entry that granted it, which distinguishes it from earlier leases with the same id. 0 if it was imported.
+    // RENAME: grant_index
     pub grant: u64,
 }
 
 impl Lease {
-    /// Seconds a new leader gives it.
+    /// The remaining TTL in seconds that a new leader starts from.
     #[must_use]
+    // RENAME: remaining_ttl
     pub fn left(&self) -> i64 {
         if self.remaining > 0 { self.remaining.min(self.granted) } else { self.granted }
     }
@@ -42,13 +44,12 @@ impl Lease {
 
     fn decode(id: i64, row: &[u8]) -> Result<Self> {
         let remaining = read_i64(row.get(8..).unwrap_or_default(), "lease")?;
-        // Rows of earlier builds end here.
-        let grant = row.get(16..).and_then(<[u8]>::first_chunk).map_or(0, |grant| u64::from_be_bytes(*grant));
+        let grant = read_i64(row.get(16..).unwrap_or_default(), "lease")?.cast_unsigned();
         Ok(Self { id, granted: read_i64(row, "lease")?, remaining, grant })
     }
 
-    /// Whether it is the one of this grant, where one is named.
-    fn is_of(&self, grant: Option<&u64>) -> bool {
+    /// Whether the lease was granted at this index. True if no index is given.
+    fn matches_grant(&self, grant: Option<&u64>) -> bool {
         grant.is_none_or(|grant| *grant == self.grant)
     }
 }
@@ -70,33 +71,33 @@ impl Reader<'_> {
         Ok(all)
     }
 
-    /// The keys that hang on a lease, sorted, as long as an answer can hold them.
+    /// The keys attached to a lease, sorted. Fails if they exceed the response size limit.
     pub fn lease_keys(&self, id: i64) -> Result<Vec<Bytes>> {
-        let (mut keys, mut room) = (Vec::new(), Room::new(ANSWER_BYTES));
+        let (mut keys, mut response_size) = (Vec::new(), ResponseSize::new(MAX_RESPONSE_BYTES));
         self.each_lease_key(id, &mut |key| {
             keys.push(Bytes::copy_from_slice(key));
-            room.take(key, &[])
+            response_size.take(key, &[])
         })?;
         Ok(keys)
     }
 
-    /// Shows `see` every key that hangs on a lease, in order.
-    pub(crate) fn each_lease_key(&self, id: i64, see: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<()> {
+    /// Calls `visit` for every key attached to a lease, in order.
+    pub(crate) fn each_lease_key(&self, id: i64, visit: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<()> {
         let start = lease_key(id);
-        // Without an end, the search for a next key would go through all that is deleted behind the last one.
+        // Without the upper bound, looking for a next key would cross all tombstones after the last one.
         let end = id.cast_unsigned().checked_add(1).map(u64::to_be_bytes);
         let mut cursor = self.view.scan(Table::LEASE_KEY, &start, end.as_ref().map(|end| &end[..]))?;
         while let Some((row, _)) = cursor.row()
             && let Some(key) = row.strip_prefix(&start)
         {
-            see(key)?;
+            visit(key)?;
             cursor.advance()?;
         }
         Ok(())
     }
 }
 
-/// Makes a lease, in the entry with this index.
+/// Creates a lease in the log entry at `index`.
 pub(crate) fn grant(
     pending: &mut Pending<'_>,
     revision: i64,
@@ -118,14 +119,14 @@ pub(crate) fn grant(
     Ok((LeaseGrantResponse { header: header(revision), id: lease.id, ttl: lease.granted, error: String::new() }, lease))
 }
 
-/// Writes down what is left; returns the leases that exist, and are those of `grants` if any are named.
-pub(crate) fn checkpoint(pending: &mut Pending<'_>, marks: &[LeaseCheckpoint], grants: &[u64]) -> Result<Vec<Lease>> {
+/// Records remaining TTLs. Returns the updated leases: those that exist and match their index in `grants`, if one is given.
+pub(crate) fn checkpoint(pending: &mut Pending<'_>, checkpoints: &[LeaseCheckpoint], grants: &[u64]) -> Result<Vec<Lease>> {
     let mut changed = Vec::new();
-    for (at, mark) in marks.iter().enumerate() {
-        let key = lease_key(mark.id);
+    for (at, checkpoint) in checkpoints.iter().enumerate() {
+        let key = lease_key(checkpoint.id);
         let Some(row) = pending.get(Table::LEASE, &key)? else { continue };
-        let lease = Lease { remaining: mark.remaining_ttl.max(0), ..Lease::decode(mark.id, &row)? };
-        if lease.is_of(grants.get(at)) {
+        let lease = Lease { remaining: checkpoint.remaining_ttl.max(0), ..Lease::decode(checkpoint.id, &row)? };
+        if lease.matches_grant(grants.get(at)) {
             pending.put(Table::LEASE, Bytes::copy_from_slice(&key), lease.encode());
             changed.push(lease);
         }
@@ -134,9 +135,9 @@ pub(crate) fn checkpoint(pending: &mut Pending<'_>, marks: &[LeaseCheckpoint], g
 }
 
 impl Writer<'_, '_> {
-    /// Ends a lease and deletes its keys, in order, at one revision. Where a grant is named, no other lease with this id is meant.
+    /// Revokes a lease and deletes its keys in order, at one revision. With `grant`, a lease that was granted at another index is not found.
     pub fn revoke(&mut self, id: i64, grant: Option<&u64>) -> Result<LeaseRevokeResponse> {
-        if !self.reader().lease(id)?.is_some_and(|lease| lease.is_of(grant)) {
+        if !self.reader().lease(id)?.is_some_and(|lease| lease.matches_grant(grant)) {
             return Err(Error::LeaseNotFound);
         }
         let mut keys = Vec::new();

@@ -1,17 +1,17 @@
-//! etcd's state machine: revisions, transactions, leases, users and roles, history and compaction, as a function of what it is handed.
+//! etcd's MVCC state machine: revisions, transactions, leases, users and roles, watch history and compaction.
 //!
-//! [`Machine::apply`] takes one replicated [`Command`](tricorn_proto::peer::Command) and the tables as they stand, and
-//! leaves behind pending rows, an answer and events. [`Reader`] answers every question that changes nothing. Both reach
-//! their rows through [`View`] and never learn what is behind it.
+//! [`Machine::apply`] takes one replicated [`Command`](tricorn_proto::peer::Command) and the current tables, and produces buffered writes,
+//! a response and watch events. [`Reader`] serves all read-only requests. Both access rows through the [`View`] trait and do not know the
+//! storage engine.
 //!
-//! This crate must never know a clock, a socket, a file, a source of randomness or a runtime: time and ids arrive in the
-//! command, so that every member computes the same result from the same log.
+//! This crate must not depend on a clock, socket, file, random number generator or async runtime. Times and ids arrive in the command, so
+//! that every member computes the same state from the same log.
 
 mod answers;
 mod auth;
-mod check;
+mod by_revision;
 mod compact;
-mod counts;
+mod count_cache;
 mod encoded;
 mod error;
 mod hash;
@@ -19,23 +19,22 @@ mod history;
 mod import;
 mod lease;
 mod machine;
-mod ordered;
-mod page;
 mod pending;
+mod range_encoded;
 mod read;
-mod recent;
+mod recent_range;
 mod record;
 mod span;
 mod table;
 #[cfg(test)]
 mod tests;
 mod txn;
+mod validate;
 mod write;
 
 pub use answers::Answers;
-pub use auth::{Access, AuthState, Rights, RightsCache, TokenChange, names_keys};
-pub use check::{Limits, check_command, check_range, check_txn, has_ranges, is_read_only, is_serializable};
-pub use counts::{Census, Counts};
+pub use auth::{Access, AuthState, Permissions, RightsCache, TokenChange, names_keys};
+pub use count_cache::{Census, Counts};
 pub use error::{Code, Error, Result};
 pub use hash::KvHash;
 pub use history::{History, HistoryLimits};
@@ -46,3 +45,4 @@ pub use pending::{APART_BYTES, Change, Pending};
 pub use read::{Meter, Reader};
 pub use span::Span;
 pub use table::{Cursor, Table, View};
+pub use validate::{Limits, check_command, check_range, check_txn, has_ranges, is_read_only, is_serializable};

@@ -1,4 +1,4 @@
-//! Applies commands, one after the other.
+//! The state machine, which applies replicated commands in log order.
 
 use crate::auth::{self, Access, AuthState, RightsCache, TokenChange};
 use crate::lease::{self, Lease};
@@ -30,54 +30,57 @@ pub struct Machine {
     alarms: Vec<AlarmMember>,
     quota: Option<u64>,
     auth: AuthState,
-    rights: RightsCache,
+    permissions: RightsCache,
 }
 
-/// Where in the log a command stands.
+/// The position of a command's entry in the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+// RENAME: LogPosition
 pub struct Place {
-    /// The term it was appended in.
+    /// The entry's term.
     pub term: u64,
-    /// Its number.
+    /// The entry's index.
     pub index: u64,
 }
 
-/// What became of one command.
+/// The outcome of applying one command.
 #[derive(Debug)]
 pub struct Applied {
-    /// For the proposer.
+    /// The result for the proposer.
+    // RENAME: result
     pub answer: Result<Reply>,
-    /// What watchers see; all of it happened at `revision`. Where very much has changed at once, `prev_kv` is missing, and so is
-    /// a large one without [`Pending::recalling`]: history has it.
+    /// Events for watchers, all at `revision`. `prev_kv` is omitted when very many keys change at once, and for blobs without
+    /// [`PendingWrites::with_blob_prev_kv`]. It can then be read from history.
     pub events: Vec<Event>,
-    /// The newest revision now.
+    /// The newest revision after the command.
     pub revision: i64,
-    /// Leases that came, went or were marked.
+    /// Leases that were granted, revoked or checkpointed.
     pub leases: Vec<LeaseChange>,
-    /// Tokens that came or went.
+    /// Tokens that were issued or revoked.
     pub tokens: Vec<TokenChange>,
 }
 
-/// What a command changes beside rows.
+/// A command's side effects other than rows.
 #[derive(Default)]
 struct Effects {
     leases: Vec<LeaseChange>,
     tokens: Vec<TokenChange>,
 }
 
-/// A change of the set of leases, for those who keep their time.
+/// A change to the set of leases. The store's lessor tracks their expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseChange {
     /// A new lease.
     Granted(Lease),
-    /// Gone, with its keys.
+    /// The lease and its keys were deleted.
     Revoked(i64),
-    /// What is left of it was written down.
+    /// The lease's remaining TTL was checkpointed.
+    // RENAME: Checkpointed
     Marked(Lease),
 }
 
 impl Machine {
-    /// The machine that left `view` behind.
+    /// Loads the machine's state from `view`.
     pub fn load(view: &dyn View) -> Result<Self> {
         let alarms = match view.get(Table::META, ALARMS)? {
             Some(row) => AlarmResponse::decode(row).map_err(|error| Error::State(format!("alarms: {error}")))?.alarms,
@@ -88,7 +91,7 @@ impl Machine {
             None => None,
         };
         let (revision, compacted) = (newest(view)?, counter(view, COMPACTED, -1)?);
-        Ok(Self { revision, compacted, alarms, quota, auth: AuthState::read(view)?, rights: RightsCache::default() })
+        Ok(Self { revision, compacted, alarms, quota, auth: AuthState::read(view)?, permissions: RightsCache::default() })
     }
 
     /// The newest revision.
@@ -103,35 +106,35 @@ impl Machine {
         self.compacted
     }
 
-    /// The alarms that are on.
+    /// The active alarms.
     #[must_use]
     pub fn alarms(&self) -> &[AlarmMember] {
         &self.alarms
     }
 
-    /// Bytes that each member's database may take, when that has been said to all of them; 0 for no bound.
+    /// The cluster-wide limit on each member's database size in bytes, if one was set. 0 means unlimited.
     #[must_use]
     pub fn quota(&self) -> Option<u64> {
         self.quota
     }
 
-    /// Whether authentication is on, and how often users and roles have changed.
+    /// Whether authentication is enabled, and the auth revision.
     #[must_use]
     pub fn auth(&self) -> AuthState {
         self.auth
     }
 
-    /// Runs one command of the log entry at `place`. Its rows go to `pending`; a refused command leaves none.
+    /// Applies one command of the log entry at `position`. Its writes go to `pending`. A rejected command writes nothing.
     ///
-    /// [`Error::State`] in the answer means that the rows themselves could not be read: the host must stop.
-    pub fn apply(&mut self, pending: &mut Pending<'_>, command: &Command, place: Place) -> Applied {
+    /// A result of [`Error::State`] means that the stored rows are corrupt, and the member must stop.
+    pub fn apply(&mut self, pending: &mut Pending<'_>, command: &Command, position: Place) -> Applied {
         let mut writer = Writer::new(pending, self.revision, self.compacted);
         let mut effects = Effects::default();
         let answer = match command.fence {
-            Some(fence) if fence != place.term => Err(Error::Fenced { fence, term: place.term }),
-            _ => self.admit(&writer, command).and_then(|()| self.run(&mut writer, command, place, &mut effects)),
+            Some(fence) if fence != position.term => Err(Error::Fenced { fence, term: position.term }),
+            _ => self.admit(&writer, command).and_then(|()| self.run(&mut writer, command, position, &mut effects)),
         };
-        // A bump moves it without the writer.
+        // A revision bump changes `self.revision` directly.
         let revision = writer.revision().max(self.revision);
         let events = std::mem::take(&mut writer.events);
         let too_large = writer.too_large.take();
@@ -139,7 +142,7 @@ impl Machine {
         let answer = if revision == self.revision {
             answer
         } else {
-            pending.count(REVISION, revision);
+            pending.set_counter(REVISION, revision);
             self.revision = revision;
             answer.map_err(|error| if error.is_local() { error } else { Error::State(format!("a command failed half way: {error}")) })
         };
@@ -147,22 +150,22 @@ impl Machine {
         Applied { answer, events, revision, leases, tokens }
     }
 
-    /// Refuses what the caller may not do, and what there is no room for.
+    /// Checks the caller's permissions, and the CORRUPT and NOSPACE alarms.
     fn admit(&mut self, writer: &Writer<'_, '_>, command: &Command) -> Result<()> {
-        let access = Access::of(command.caller.as_ref(), self.auth, &*writer.pending, &mut self.rights)?;
+        let access = Access::of(command.caller.as_ref(), self.auth, &*writer.pending, &mut self.permissions)?;
         access.command(&writer.reader(), command.op.as_ref())?;
         let op = command.op.as_ref();
-        if self.is_on(AlarmType::Corrupt) && changes_keys(op) {
+        if self.has_alarm(AlarmType::Corrupt) && changes_keys(op) {
             return Err(Error::Corrupt);
         }
-        if self.is_on(AlarmType::Nospace) && takes_space(op) { Err(Error::NoSpace) } else { Ok(()) }
+        if self.has_alarm(AlarmType::Nospace) && takes_space(op) { Err(Error::NoSpace) } else { Ok(()) }
     }
 
-    fn run(&mut self, writer: &mut Writer<'_, '_>, command: &Command, place: Place, effects: &mut Effects) -> Result<Reply> {
+    fn run(&mut self, writer: &mut Writer<'_, '_>, command: &Command, position: Place, effects: &mut Effects) -> Result<Reply> {
         match &command.op {
-            Some(Op::Put(put)) => room_for_put(writer.pending, place, put).and_then(|()| writer.put(put)).map(Reply::Put),
+            Some(Op::Put(put)) => charge_put_copy(writer.pending, position, put).and_then(|()| writer.put(put)).map(Reply::Put),
             Some(Op::DeleteRange(delete)) => writer.delete_range(delete).map(Reply::DeleteRange),
-            Some(Op::Txn(txn)) => room_for_txn(writer.pending, place, txn).and_then(|()| writer.txn(txn)).map(Reply::Txn),
+            Some(Op::Txn(txn)) => charge_txn_copies(writer.pending, position, txn).and_then(|()| writer.txn(txn)).map(Reply::Txn),
             Some(Op::Compact(compact)) => self.compact(writer.pending, compact.revision),
             Some(Op::Bump(bump)) => {
                 self.revision = crate::bump(writer.pending, bump.by, true)?;
@@ -170,7 +173,7 @@ impl Machine {
                 Ok(Reply::Compact(CompactionResponse { header: header(self.revision) }))
             }
             Some(Op::LeaseGrant(request)) => {
-                let (response, lease) = lease::grant(writer.pending, self.revision, place.index, request)?;
+                let (response, lease) = lease::grant(writer.pending, self.revision, position.index, request)?;
                 effects.leases.push(LeaseChange::Granted(lease));
                 Ok(Reply::LeaseGrant(response))
             }
@@ -180,24 +183,30 @@ impl Machine {
                 Ok(Reply::LeaseRevoke(response))
             }
             Some(Op::LeaseCheckpoint(request)) => {
-                let marked = lease::checkpoint(writer.pending, &request.checkpoints, &command.grants)?;
-                effects.leases.extend(marked.into_iter().map(LeaseChange::Marked));
+                let checkpointed = lease::checkpoint(writer.pending, &request.checkpoints, &command.grants)?;
+                effects.leases.extend(checkpointed.into_iter().map(LeaseChange::Marked));
                 Ok(Reply::LeaseCheckpoint(LeaseCheckpointResponse { header: header(self.revision) }))
             }
             Some(Op::Alarm(request)) => self.alarm(writer.pending, request).map(Reply::Alarm),
             Some(Op::Quota(request)) => Ok(Reply::Quota(self.set_quota(writer.pending, *request))),
-            Some(Op::Auth(command)) => self.change_auth(writer.pending, command, place, effects).map(Reply::Auth),
-            // The host takes groups apart.
+            Some(Op::Auth(command)) => self.change_auth(writer.pending, command, position, effects).map(Reply::Auth),
+            // The store splits groups into single commands.
             Some(Op::Group(_)) | None => Err(Error::UnknownCommand),
         }
     }
 
-    fn change_auth(&mut self, pending: &mut Pending<'_>, command: &AuthCommand, place: Place, effects: &mut Effects) -> Result<AuthAnswer> {
-        let token = auth::run(pending, &mut self.auth, command, place.index, &mut effects.tokens)?;
+    fn change_auth(
+        &mut self,
+        pending: &mut Pending<'_>,
+        command: &AuthCommand,
+        position: Place,
+        effects: &mut Effects,
+    ) -> Result<AuthAnswer> {
+        let token = auth::run(pending, &mut self.auth, command, position.index, &mut effects.tokens)?;
         Ok(AuthAnswer { header: header(self.revision), token })
     }
 
-    /// Makes everything before `revision` unreadable at once; the rows go later, a few at a time.
+    /// Makes revisions before `revision` unreadable at once. [`PendingWrites::purge_compacted`] deletes their rows later.
     fn compact(&mut self, pending: &mut Pending<'_>, revision: i64) -> Result<Reply> {
         if revision <= self.compacted {
             return Err(Error::Compacted);
@@ -205,22 +214,22 @@ impl Machine {
         if revision > self.revision {
             return Err(Error::FutureRevision);
         }
-        pending.count(COMPACTED, revision);
+        pending.set_counter(COMPACTED, revision);
         self.compacted = revision;
         Ok(Reply::Compact(CompactionResponse { header: header(self.revision) }))
     }
 
     /// Whether any member has this alarm.
-    fn is_on(&self, kind: AlarmType) -> bool {
+    fn has_alarm(&self, kind: AlarmType) -> bool {
         self.alarms.iter().any(|alarm| alarm.alarm() == kind)
     }
 
     fn alarm(&mut self, pending: &mut Pending<'_>, request: &AlarmRequest) -> Result<AlarmResponse> {
         let wanted = AlarmMember { member_id: request.member_id, alarm: request.alarm };
-        let about = |alarm: &AlarmMember| request.alarm() == AlarmType::None || alarm.alarm == request.alarm;
-        let named = match request.action() {
-            AlarmAction::Get => self.alarms.iter().filter(|alarm| about(alarm)).copied().collect(),
-            // An alarm about nothing would make every member unhealthy.
+        let matches_type = |alarm: &AlarmMember| request.alarm() == AlarmType::None || alarm.alarm == request.alarm;
+        let affected = match request.action() {
+            AlarmAction::Get => self.alarms.iter().filter(|alarm| matches_type(alarm)).copied().collect(),
+            // An alarm of type NONE would mark every member unhealthy.
             AlarmAction::Activate if request.alarm() == AlarmType::None => Vec::new(),
             AlarmAction::Activate => {
                 if !self.alarms.contains(&wanted) {
@@ -235,27 +244,27 @@ impl Machine {
             }
         };
         if request.action() != AlarmAction::Get {
-            self.keep_alarms(pending);
+            self.store_alarms(pending);
         }
-        Ok(AlarmResponse { header: header(self.revision), alarms: named })
+        Ok(AlarmResponse { header: header(self.revision), alarms: affected })
     }
 
-    fn keep_alarms(&self, pending: &mut Pending<'_>) {
+    fn store_alarms(&self, pending: &mut Pending<'_>) {
         let row = AlarmResponse { header: None, alarms: self.alarms.clone() }.encode_to_vec();
         pending.put(Table::META, Bytes::from_static(ALARMS), row.into());
     }
 
-    /// A member that has not enough room even so raises its alarm again at the next write.
+    /// Also clears NOSPACE alarms. A member that is still over its quota raises its alarm again at the next write.
     fn set_quota(&mut self, pending: &mut Pending<'_>, request: SetQuota) -> QuotaAnswer {
         self.quota = Some(request.bytes);
         pending.put(Table::META, Bytes::from_static(QUOTA), request.encode_to_vec().into());
         self.alarms.retain(|alarm| alarm.alarm() != AlarmType::Nospace);
-        self.keep_alarms(pending);
+        self.store_alarms(pending);
         QuotaAnswer { header: header(self.revision) }
     }
 }
 
-/// Whether the operation can make the database larger: those stop when it is full.
+/// Whether the operation can grow the database, and so is rejected during a NOSPACE alarm.
 #[must_use]
 pub fn takes_space(op: Option<&Op>) -> bool {
     match op {
@@ -265,7 +274,7 @@ pub fn takes_space(op: Option<&Op>) -> bool {
     }
 }
 
-/// What stops while members hold different data. Reads go on, as with etcd.
+/// Whether the operation is rejected during a CORRUPT alarm. Reads continue, as in etcd.
 fn changes_keys(op: Option<&Op>) -> bool {
     use Op::{Compact, DeleteRange, LeaseGrant, LeaseRevoke, Put, Txn};
     matches!(op, Some(Put(_) | DeleteRange(_) | Txn(_) | Compact(_) | LeaseGrant(_) | LeaseRevoke(_)))
@@ -279,15 +288,15 @@ fn has_put(txn: &TxnRequest) -> bool {
     })
 }
 
-fn room_for_put(pending: &mut Pending<'_>, place: Place, put: &PutRequest) -> Result<()> {
-    if put.ignore_value { pending.room_for_copy(place.index, &put.key) } else { Ok(()) }
+fn charge_put_copy(pending: &mut Pending<'_>, position: Place, put: &PutRequest) -> Result<()> {
+    if put.ignore_value { pending.charge_copy(position.index, &put.key) } else { Ok(()) }
 }
 
-/// For both of its ways: it is asked before anything is decided.
-fn room_for_txn(pending: &mut Pending<'_>, place: Place, txn: &TxnRequest) -> Result<()> {
+/// Charges both branches, because this runs before the comparisons.
+fn charge_txn_copies(pending: &mut Pending<'_>, position: Place, txn: &TxnRequest) -> Result<()> {
     txn.success.iter().chain(&txn.failure).try_for_each(|op| match &op.request {
-        Some(Request::RequestPut(put)) => room_for_put(pending, place, put),
-        Some(Request::RequestTxn(inner)) => room_for_txn(pending, place, inner),
+        Some(Request::RequestPut(put)) => charge_put_copy(pending, position, put),
+        Some(Request::RequestTxn(inner)) => charge_txn_copies(pending, position, inner),
         _ => Ok(()),
     })
 }

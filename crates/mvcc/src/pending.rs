@@ -1,6 +1,6 @@
-//! Rows that have been written but not stored yet: later reads see them, and the host stores them all at once.
+//! A write buffer over a view. Later reads see the buffered writes, and the store persists them atomically.
 
-use crate::counts::Counts;
+use crate::count_cache::Counts;
 use crate::record::{Record, Revision, Value, log_key, old_key};
 use crate::table::{Cursor, Table, View};
 use crate::{Error, Result};
@@ -10,12 +10,12 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// One row to store, or to drop when the value is missing.
+/// A put or delete of one row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// Where.
+    /// The row's table.
     pub table: Table,
-    /// Which row.
+    /// The row's key.
     pub key: Bytes,
     /// Its new value; none removes it.
     pub value: Option<Bytes>,
@@ -30,36 +30,37 @@ impl Change {
     }
 }
 
-/// Bytes of superseded records that are held in memory. A deletion of many keys has every member supersede as many at once.
-const HELD_BYTES: usize = 32 << 20;
-/// Bytes of others that are stored together.
-const PART_BYTES: usize = 4 << 20;
-/// Bytes of values that the commands of one entry may write again without having brought them. All members must agree on this.
-const COPIED_BYTES: usize = 256 << 20;
-/// Values from this size on lie apart from their records: they are written once, and stay where they are when those are superseded. One more
-/// read for each is the price, which smaller ones would pay in ranges. Members need not agree on it.
+/// Memory limit for superseded records. Deleting a large range supersedes all its records at once, on every member.
+const MAX_SUPERSEDED_BYTES: usize = 32 << 20;
+/// Superseded records beyond that limit are stored in batches of this size.
+const SPILL_BATCH_BYTES: usize = 4 << 20;
+/// Limit on the values that one log entry may copy with `ignore_value` puts. All members must agree on it.
+const MAX_COPIED_BYTES: usize = 256 << 20;
+/// Values of this size or more are blobs, stored in [`Table::VALUE`] instead of their record. A blob is written once and is not copied when
+/// its record is superseded. It costs an extra read, which would slow down ranges of small values. Members need not agree on the threshold.
+// RENAME: BLOB_THRESHOLD_BYTES
 pub const APART_BYTES: usize = 4 << 10;
 
-/// Rows of a run that make way for one more, at most.
-const MOVED_ROWS: usize = 32;
+/// An insert into a sorted vector may shift this many rows before the vector becomes a tree.
+const MAX_SHIFTED_ROWS: usize = 32;
 
-/// What becomes of a row.
+/// The buffered state of a row.
 enum Row {
-    Gone,
-    Here(Bytes),
-    /// A counter: some change with every command, and bytes are made of it only for those who want them.
-    Number(i64),
-    /// It is what the base has as the latest of this key.
+    Deleted,
+    Put(Bytes),
+    /// A counter. Some change with every command, so they are encoded only when read or stored.
+    Counter(i64),
+    /// The value is the current record of this key in the base view.
     InBase(Bytes),
 }
 
 impl Row {
-    /// Its value, unless it is gone.
+    /// The value, or `None` if the row is deleted.
     fn value(&self, base: &dyn View) -> Result<Option<Cow<'_, Bytes>>> {
         Ok(match self {
-            Self::Gone => None,
-            Self::Here(value) => Some(Cow::Borrowed(value)),
-            Self::Number(number) => Some(Cow::Owned(counter(*number))),
+            Self::Deleted => None,
+            Self::Put(value) => Some(Cow::Borrowed(value)),
+            Self::Counter(number) => Some(Cow::Owned(counter(*number))),
             Self::InBase(key) => Some(Cow::Owned(latest(base, key)?)),
         })
     }
@@ -70,19 +71,18 @@ fn counter(number: i64) -> Bytes {
     Bytes::copy_from_slice(&number.to_be_bytes())
 }
 
-/// What has changed in one table, by key.
+/// The buffered rows of one table, sorted by key.
 enum Rows {
     Tree(BTreeMap<Bytes, Row>),
-    /// As long as rows are few or come in the order of their keys, as those of the log and of a deleted range do: the next one is put behind
-    /// the others, without a search.
-    Run(Vec<(Bytes, Row)>),
+    /// Used while rows are few or arrive in key order, as those of the log and of a deleted range do. Appending needs no search.
+    Sorted(Vec<(Bytes, Row)>),
 }
 
 /// Changed rows in the order of their keys.
-type Walk<'a> = Box<dyn Iterator<Item = (&'a Bytes, &'a Row)> + 'a>;
+type RowIter<'a> = Box<dyn Iterator<Item = (&'a Bytes, &'a Row)> + 'a>;
 
-/// Where a key is in a run, or else where it belongs.
-fn place(run: &[(Bytes, Row)], key: &[u8]) -> Result<usize, usize> {
+/// The index of a key in a sorted vector, or else its insertion point.
+fn search(run: &[(Bytes, Row)], key: &[u8]) -> Result<usize, usize> {
     match run.last() {
         Some((last, _)) if last[..] >= *key => run.binary_search_by(|(known, _)| known[..].cmp(key)),
         _ => Err(run.len()),
@@ -93,14 +93,14 @@ impl Rows {
     fn len(&self) -> usize {
         match self {
             Self::Tree(rows) => rows.len(),
-            Self::Run(rows) => rows.len(),
+            Self::Sorted(rows) => rows.len(),
         }
     }
 
     fn get(&self, key: &[u8]) -> Option<&Row> {
         match self {
             Self::Tree(rows) => rows.get(key),
-            Self::Run(rows) => place(rows, key).ok().and_then(|at| rows.get(at)).map(|(_, row)| row),
+            Self::Sorted(rows) => search(rows, key).ok().and_then(|at| rows.get(at)).map(|(_, row)| row),
         }
     }
 
@@ -109,149 +109,156 @@ impl Rows {
             Self::Tree(rows) => {
                 rows.insert(key, row);
             }
-            Self::Run(rows) => match place(rows, &key) {
+            Self::Sorted(rows) => match search(rows, &key) {
                 Ok(at) => rows[at].1 = row,
-                Err(at) if rows.len() - at <= MOVED_ROWS => rows.insert(at, (key, row)),
+                Err(at) if rows.len() - at <= MAX_SHIFTED_ROWS => rows.insert(at, (key, row)),
                 Err(_) => *self = Self::Tree(rows.drain(..).chain([(key, row)]).collect()),
             },
         }
     }
 
-    /// Those from `start` on, up to but without `end`, which lies behind it.
-    fn range<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Walk<'a> {
+    /// The rows in `start..end`. `end` must be greater than `start`.
+    fn range<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> RowIter<'a> {
         match self {
             Self::Tree(rows) => {
                 let bounds = (Bound::Included(start), end.map_or(Bound::Unbounded, Bound::Excluded));
                 Box::new(rows.range::<[u8], _>(bounds))
             }
-            Self::Run(rows) => {
-                let first = |bound: &[u8]| place(rows, bound).unwrap_or_else(|at| at);
+            Self::Sorted(rows) => {
+                let first = |bound: &[u8]| search(rows, bound).unwrap_or_else(|at| at);
                 let inside = rows.get(first(start)..end.map_or(rows.len(), first)).unwrap_or_default();
                 Box::new(inside.iter().map(|row| (&row.0, &row.1)))
             }
         }
     }
 
-    fn into_walk(self) -> Box<dyn Iterator<Item = (Bytes, Row)>> {
+    fn into_rows(self) -> Box<dyn Iterator<Item = (Bytes, Row)>> {
         match self {
             Self::Tree(rows) => Box::new(rows.into_iter()),
-            Self::Run(rows) => Box::new(rows.into_iter()),
+            Self::Sorted(rows) => Box::new(rows.into_iter()),
         }
     }
 }
 
-/// A view with unwritten changes laid over it.
+/// A view with buffered writes on top.
+// RENAME: PendingWrites
 pub struct Pending<'v> {
     base: &'v dyn View,
     rows: [Rows; Table::ALL.len()],
     bytes: usize,
-    held: usize,
-    most_held: usize,
-    /// The entry that has copied values last, and how many bytes.
+    superseded_bytes: usize,
+    max_superseded_bytes: usize,
+    /// The index of the last entry that copied values, and how many bytes it copied.
     copied: (u64, usize),
-    most_copied: usize,
-    apart_from: usize,
-    recalls: bool,
+    max_copied_bytes: usize,
+    blob_threshold: usize,
+    reads_blob_prev_kv: bool,
     pub(crate) counts: Option<&'v Counts>,
 }
 
 impl<'v> Pending<'v> {
-    /// Nothing changed yet.
+    /// An empty buffer over `base`.
     #[must_use]
     pub fn new(base: &'v dyn View) -> Self {
         Self {
             base,
-            rows: Table::ALL.map(|_| Rows::Run(Vec::new())),
+            rows: Table::ALL.map(|_| Rows::Sorted(Vec::new())),
             bytes: 0,
-            held: 0,
-            most_held: HELD_BYTES,
+            superseded_bytes: 0,
+            max_superseded_bytes: MAX_SUPERSEDED_BYTES,
             copied: (0, 0),
-            most_copied: COPIED_BYTES,
-            apart_from: APART_BYTES,
-            recalls: true,
+            max_copied_bytes: MAX_COPIED_BYTES,
+            blob_threshold: APART_BYTES,
+            reads_blob_prev_kv: true,
             counts: None,
         }
     }
 
-    /// Holds no more than so many bytes of superseded records in memory.
+    /// Limits the bytes of superseded records held in memory.
     #[must_use]
+    // RENAME: with_superseded_limit
     pub fn holding(self, bytes: usize) -> Self {
-        Self { most_held: bytes, ..self }
+        Self { max_superseded_bytes: bytes, ..self }
     }
 
-    /// Lets an entry copy no more than so many bytes of values.
+    /// Limits the bytes of values that one entry may copy.
     #[must_use]
-    pub fn copying(self, bytes: usize) -> Self {
-        Self { most_copied: bytes, ..self }
+    pub fn with_copy_limit(self, bytes: usize) -> Self {
+        Self { max_copied_bytes: bytes, ..self }
     }
 
-    /// Keeps values of so many bytes and more apart from their records.
+    /// Stores values of `bytes` or more as blobs.
     #[must_use]
+    // RENAME: with_blob_threshold
     pub fn apart_from(self, bytes: usize) -> Self {
-        Self { apart_from: bytes, ..self }
+        Self { blob_threshold: bytes, ..self }
     }
 
-    /// Whether a value that lies apart is read only so that an event can say what its key was before. Who wants that finds it in history too.
+    /// Whether to read a superseded blob just for an event's `prev_kv`. Without that, watchers can still get it from history.
     #[must_use]
-    pub fn recalling(self, recalls: bool) -> Self {
-        Self { recalls, ..self }
+    // RENAME: with_blob_prev_kv
+    pub fn recalling(self, reads_blob_prev_kv: bool) -> Self {
+        Self { reads_blob_prev_kv, ..self }
     }
 
-    /// Has ranges within writes go by what has been counted before, and add to that. All that is written here must be stored then.
+    /// Lets ranges inside writes use and fill the count cache. The caller must then store everything written here.
     #[must_use]
+    // RENAME: with_count_cache
     pub fn counting(self, counts: &'v Counts) -> Self {
         Self { counts: Some(counts), ..self }
     }
 
-    /// Room for the entry at `index` to write the value of a key once more.
-    pub(crate) fn room_for_copy(&mut self, index: u64, key: &[u8]) -> Result<()> {
+    /// Charges the entry at `index` for copying a key's value, and fails if that exceeds its limit.
+    pub(crate) fn charge_copy(&mut self, index: u64, key: &[u8]) -> Result<()> {
         let before = if self.copied.0 == index { self.copied.1 } else { 0 };
         let bytes = self.get(Table::CURRENT, key)?.as_deref().map(Record::decode).transpose()?.map_or(0, |record| record.bytes());
         self.copied = (index, before.saturating_add(bytes));
-        if self.copied.1 > self.most_copied { Err(Error::RequestTooLarge) } else { Ok(()) }
+        if self.copied.1 > self.max_copied_bytes { Err(Error::RequestTooLarge) } else { Ok(()) }
     }
 
     /// Sets a row.
     pub fn put(&mut self, table: Table, key: Bytes, value: Bytes) {
         self.bytes += key.len() + value.len();
-        self.set(table, key, Row::Here(value));
+        self.set(table, key, Row::Put(value));
     }
 
-    /// Sets a counter of the machine.
-    pub(crate) fn count(&mut self, name: &'static [u8], number: i64) {
+    /// Sets a counter in [`Table::META`].
+    pub(crate) fn set_counter(&mut self, name: &'static [u8], number: i64) {
         self.bytes += name.len() + size_of::<i64>();
-        self.set(Table::META, Bytes::from_static(name), Row::Number(number));
+        self.set(Table::META, Bytes::from_static(name), Row::Counter(number));
     }
 
     /// Removes a row.
     pub fn delete(&mut self, table: Table, key: Bytes) {
         self.bytes += key.len();
-        self.set(table, key, Row::Gone);
+        self.set(table, key, Row::Deleted);
     }
 
-    /// Finds the place for a value that is written at `revision`.
-    pub(crate) fn place<'a>(&mut self, revision: Revision, value: &'a [u8]) -> Value<'a> {
-        let Some(length) = u32::try_from(value.len()).ok().filter(|_| value.len() >= self.apart_from) else { return Value::Here(value) };
-        // A copy: it is a part of a larger buffer, which must not live as long as an event does.
+    /// Stores a value written at `revision` as a blob if it is large. Returns what goes into its record.
+    pub(crate) fn store_value<'a>(&mut self, revision: Revision, value: &'a [u8]) -> Value<'a> {
+        let Some(length) = u32::try_from(value.len()).ok().filter(|_| value.len() >= self.blob_threshold) else {
+            return Value::Inline(value);
+        };
+        // Copy the value: it is a slice of a larger buffer, which an event must not keep alive.
         self.put(Table::VALUE, Bytes::copy_from_slice(&log_key(revision)), Bytes::copy_from_slice(value));
-        Value::Apart(length)
+        Value::Blob(length)
     }
 
-    /// Keeps what has been the latest record of a key, and its `row`, for those who read the past. Returns whether an event is to have it
-    /// too: there must be room in memory for that, and a row for which there is none stays where it is until all is stored.
+    /// Moves a key's current `row` into history. Returns whether the event should include it as `prev_kv`, which requires that it fits into
+    /// the memory limit. A row that does not fit is read from the base view when the buffer is stored.
     pub(crate) fn supersede(&mut self, key: &Bytes, record: &Record<'_>, row: &Bytes) -> bool {
         let old = Bytes::from(old_key(key, record.modified));
-        let fits = |bytes| self.held + bytes <= self.most_held;
+        let fits = |bytes| self.superseded_bytes + bytes <= self.max_superseded_bytes;
         let is_changed = || self.rows.get(usize::from(Table::CURRENT.0)).is_some_and(|rows| rows.get(key).is_some());
         let is_held = fits(row.len()) || is_changed();
-        let is_whole = !record.value.is_apart() || (self.recalls && fits(record.bytes()));
-        let bytes = if is_whole { record.bytes() } else { row.len() };
+        let includes_value = !record.value.is_blob() || (self.reads_blob_prev_kv && fits(record.bytes()));
+        let bytes = if includes_value { record.bytes() } else { row.len() };
         self.bytes += old.len() + bytes;
         if is_held {
-            self.held += bytes;
+            self.superseded_bytes += bytes;
         }
-        self.set(Table::OLD, old, if is_held { Row::Here(row.clone()) } else { Row::InBase(key.clone()) });
-        is_held && is_whole
+        self.set(Table::OLD, old, if is_held { Row::Put(row.clone()) } else { Row::InBase(key.clone()) });
+        is_held && includes_value
     }
 
     fn set(&mut self, table: Table, key: Bytes, row: Row) {
@@ -260,29 +267,28 @@ impl<'v> Pending<'v> {
         }
     }
 
-    /// Roughly how much has been written, or read for events.
+    /// Approximate bytes written, or read for events.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Hands all changes to `write`, those together that must be stored together: they come last. Before them come, some at a time, superseded
-    /// records that are not held in memory. They may be stored twice, and stay if the rest never is: as long as a key has the same record
-    /// as its latest one nobody reads them.
+    /// Passes all changes to `write`. The last batch must be stored atomically. Earlier batches hold the superseded records that did not fit
+    /// into memory. Storing those twice or without the last batch is harmless: they are ignored while the key's current record is the same.
     pub fn store<E: From<Error>>(self, mut write: impl FnMut(Vec<Change>) -> Result<(), E>) -> Result<(), E> {
         let mut changes = Vec::with_capacity(self.rows.iter().map(Rows::len).sum());
         let (mut part, mut bytes) = (Vec::new(), 0);
         for (rows, table) in self.rows.into_iter().zip(Table::ALL) {
-            for (key, row) in rows.into_walk() {
+            for (key, row) in rows.into_rows() {
                 let value = match row {
-                    Row::Gone => None,
-                    Row::Here(value) => Some(value),
-                    Row::Number(number) => Some(counter(number)),
+                    Row::Deleted => None,
+                    Row::Put(value) => Some(value),
+                    Row::Counter(number) => Some(counter(number)),
                     Row::InBase(latest_of) => {
                         let value = latest(self.base, &latest_of)?;
                         bytes += key.len() + value.len();
                         part.push(Change { table, key, value: Some(value) });
-                        if bytes >= PART_BYTES {
+                        if bytes >= SPILL_BATCH_BYTES {
                             write(std::mem::take(&mut part))?;
                             bytes = 0;
                         }
@@ -301,9 +307,9 @@ impl<'v> Pending<'v> {
     }
 }
 
-/// The latest record of a key that has one.
+/// The current record of a key that must exist.
 fn latest(base: &dyn View, key: &[u8]) -> Result<Bytes> {
-    base.get(Table::CURRENT, key)?.ok_or_else(|| Error::State("a record that was superseded is gone".into()))
+    base.get(Table::CURRENT, key)?.ok_or_else(|| Error::State("a superseded record is missing".into()))
 }
 
 impl View for Pending<'_> {
@@ -320,28 +326,28 @@ impl View for Pending<'_> {
         if rows.len() == 0 || end.is_some_and(|end| end <= start) {
             return Ok(base);
         }
-        let mut over = rows.range(start, end);
-        let head = over.next();
-        let mut cursor = Merge { view: self.base, base, over, head, top: None };
-        cursor.settle()?;
+        let mut overlay = rows.range(start, end);
+        let head = overlay.next();
+        let mut cursor = MergeCursor { view: self.base, base, overlay, head, top: None };
+        cursor.skip_deleted()?;
         Ok(Box::new(cursor))
     }
 }
 
-/// Walks the base and what is laid over it side by side.
-struct Merge<'a> {
+/// Merges a cursor of the base view with the buffered rows.
+struct MergeCursor<'a> {
     view: &'a dyn View,
     base: Box<dyn Cursor + 'a>,
-    over: Walk<'a>,
-    /// The next row of `over`.
+    overlay: RowIter<'a>,
+    /// The next row of `overlay`.
     head: Option<(&'a Bytes, &'a Row)>,
-    /// The present row: that of `head`, when it is not the base's.
+    /// The current row, if it comes from `overlay`.
     top: Option<(&'a Bytes, Cow<'a, Bytes>)>,
 }
 
-impl Merge<'_> {
-    /// Finds the next row that exists, from where both sides stand.
-    fn settle(&mut self) -> Result<()> {
+impl MergeCursor<'_> {
+    /// Advances both sides to the next row that is not deleted.
+    fn skip_deleted(&mut self) -> Result<()> {
         self.top = None;
         while let Some((key, row)) = self.head {
             if let Some((base, _)) = self.base.row() {
@@ -355,13 +361,13 @@ impl Merge<'_> {
                 self.top = Some((key, value));
                 return Ok(());
             }
-            self.head = self.over.next();
+            self.head = self.overlay.next();
         }
         Ok(())
     }
 }
 
-impl Cursor for Merge<'_> {
+impl Cursor for MergeCursor<'_> {
     fn row(&self) -> Option<(&[u8], &[u8])> {
         match &self.top {
             Some((key, value)) => Some((&key[..], &value[..])),
@@ -371,19 +377,19 @@ impl Cursor for Merge<'_> {
 
     fn advance(&mut self) -> Result<()> {
         if self.top.is_some() {
-            self.head = self.over.next();
+            self.head = self.overlay.next();
         } else {
             self.base.advance()?;
         }
-        self.settle()
+        self.skip_deleted()
     }
 
     fn skip_to(&mut self, key: &[u8]) -> Result<()> {
         self.base.skip_to(key)?;
         while self.head.is_some_and(|(here, _)| &here[..] < key) {
-            self.head = self.over.next();
+            self.head = self.overlay.next();
         }
-        self.settle()
+        self.skip_deleted()
     }
 }
 
@@ -394,10 +400,10 @@ mod tests {
     use proptest::prelude::*;
     use std::cell::Cell;
 
-    /// Rows of one even byte each, and how often a cursor has stepped among them.
+    /// A view whose keys are the even bytes. It counts the steps of its cursors.
     struct Even(Cell<usize>);
 
-    struct Among<'a>(&'a Even, [u8; 1]);
+    struct EvenCursor<'a>(&'a Even, [u8; 1]);
 
     impl View for Even {
         fn get(&self, _table: Table, _key: &[u8]) -> Result<Option<Bytes>> {
@@ -405,11 +411,11 @@ mod tests {
         }
 
         fn scan<'a>(&'a self, _table: Table, start: &[u8], _end: Option<&[u8]>) -> Result<Box<dyn Cursor + 'a>> {
-            Ok(Box::new(Among(self, [start[0].next_multiple_of(2)])))
+            Ok(Box::new(EvenCursor(self, [start[0].next_multiple_of(2)])))
         }
     }
 
-    impl Cursor for Among<'_> {
+    impl Cursor for EvenCursor<'_> {
         fn row(&self) -> Option<(&[u8], &[u8])> {
             (self.1[0] < 100).then_some((&self.1, b"base"))
         }
@@ -426,9 +432,9 @@ mod tests {
     }
 
     proptest! {
-        /// A range of the past jumps over the versions of each key, on the thread that applies too.
+        /// A range at an old revision skips the versions of each key, also on the apply thread.
         #[test]
-        fn a_jump_lands_where_a_scan_would_begin_and_takes_no_steps_but_over_changes(
+        fn skip_to_matches_a_new_scan_and_steps_only_over_changes(
             changes in prop::collection::btree_map(0..110_u8, any::<bool>(), 1..30),
             jumps in prop::collection::vec(0..120_u8, 1..10),
         ) {
@@ -444,8 +450,8 @@ mod tests {
             for key in jumps {
                 cursor.skip_to(&[key]).unwrap();
                 furthest = furthest.max(key);
-                let begun = scanning.scan(Table::OLD, &[furthest], None).unwrap();
-                prop_assert_eq!(cursor.row(), begun.row());
+                let fresh = scanning.scan(Table::OLD, &[furthest], None).unwrap();
+                prop_assert_eq!(cursor.row(), fresh.row());
             }
             prop_assert!(base.0.get() <= changes.len());
         }

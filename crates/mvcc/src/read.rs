@@ -1,11 +1,9 @@
-//! Reads: the latest records are one scan; an older revision is that scan merged with what has been superseded since. Of a recent one the
-//! log tells that: see `recent`.
+//! Range reads. The newest revision is one scan of the current records. An older revision merges that scan with the superseded records,
+//! or, if it is recent, with the changes in the log: see `recent_range`.
 
-use crate::answers::Answers;
-use crate::counts::{Counts, Then};
-use crate::ordered::HELD_BYTES;
-use crate::page::PIECE_BYTES;
-use crate::record::{Record, Revision, Value, behind_old, log_key, old_key, old_prefix, read_i64, split_old_key};
+use crate::by_revision::MAX_SORT_BYTES;
+use crate::count_cache::{AfterKey, Counts};
+use crate::record::{Record, Revision, Value, log_key, old_key, old_prefix, old_upper_bound, read_i64, split_old_key};
 use crate::span::Span;
 use crate::table::{Table, View};
 use crate::{Error, Result};
@@ -17,60 +15,58 @@ use tricorn_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use tricorn_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use tricorn_proto::mvccpb::KeyValue;
 
-/// Shown each key and its record, in order, until it breaks off.
+/// Called with each key and its record, in key order, until it returns `Break`.
 pub(crate) type Visit<'f> = &'f mut dyn FnMut(&[u8], Record<'_>) -> Result<ControlFlow<()>>;
 
 pub(crate) const REVISION: &[u8] = b"revision";
 pub(crate) const COMPACTED: &[u8] = b"compacted";
 
-/// Bytes that an answer may have: more go into no message of gRPC's.
-pub(crate) const ANSWER_BYTES: usize = i32::MAX as usize;
+/// The largest response that fits into a gRPC message.
+pub(crate) const MAX_RESPONSE_BYTES: usize = i32::MAX as usize;
 
-/// What an answer may still take.
-pub(crate) struct Room {
-    most: usize,
+/// Counts a response's bytes against a limit.
+pub(crate) struct ResponseSize {
+    max_bytes: usize,
     taken: usize,
 }
 
-impl Room {
-    pub fn new(most: usize) -> Self {
-        Self { most, taken: 0 }
+impl ResponseSize {
+    pub fn new(max_bytes: usize) -> Self {
+        Self { max_bytes, taken: 0 }
     }
 
-    /// Room for a key with its value.
+    /// Adds a key-value pair.
     pub fn take(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
-        self.grow(weight(key, value))
+        self.grow(size_bytes(key, value))
     }
 
     fn grow(&mut self, bytes: usize) -> Result<()> {
         self.taken = self.taken.saturating_add(bytes);
-        if self.taken > self.most { Err(Error::AnswerTooLarge { bytes: self.taken, most: self.most }) } else { Ok(()) }
+        if self.taken > self.max_bytes { Err(Error::AnswerTooLarge { bytes: self.taken, most: self.max_bytes }) } else { Ok(()) }
     }
 }
 
-fn weight(key: &[u8], value: &[u8]) -> usize {
+fn size_bytes(key: &[u8], value: &[u8]) -> usize {
     size_of::<KeyValue>() + key.len() + value.len()
 }
 
-/// Answers questions about rows at one moment.
+/// Serves read requests from one view.
 #[derive(Clone, Copy)]
 pub struct Reader<'v> {
     pub(crate) view: &'v dyn View,
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
-    /// It reads within a transaction that has written at `revision`, and may go on.
+    /// Whether it reads inside a transaction that has written at `revision` and may write more.
     pub(crate) is_writing: bool,
-    /// Bytes of rows that are held while they are sorted.
-    pub(crate) held: usize,
-    /// Bytes of a piece of an encoded range.
-    pub(crate) piece_bytes: usize,
+    /// Memory limit for sorting rows by revision, in bytes.
+    pub(crate) sort_bytes: usize,
     pub(crate) counts: Option<&'v Counts>,
-    pub(crate) answers: Option<&'v Answers>,
-    pub(crate) abandoned: Option<&'v AtomicBool>,
-    pub(crate) meter: Option<&'v Meter>,
+    pub(crate) canceled: Option<&'v AtomicBool>,
+    pub(crate) budget: Option<&'v Meter>,
 }
 
-/// Is told, as an answer grows, how many bytes it has by now, and says whether there is room for them.
+/// Called with a response's total size as it grows. Returns whether memory is available for it.
+// RENAME: ResponseBudget
 pub type Meter = dyn Fn(usize) -> bool + Send + Sync;
 
 pub(crate) fn counter(view: &dyn View, name: &[u8], unset: i64) -> Result<i64> {
@@ -80,62 +76,54 @@ pub(crate) fn counter(view: &dyn View, name: &[u8], unset: i64) -> Result<i64> {
     }
 }
 
-/// The newest revision, which always has a next one. A snapshot that was made elsewhere may hold any number.
+/// The newest revision, which must have a successor. It is validated because an imported snapshot can hold any number.
 pub(crate) fn newest(view: &dyn View) -> Result<i64> {
     let revision = counter(view, REVISION, 1)?;
     if (1..i64::MAX).contains(&revision) { Ok(revision) } else { Err(Error::State(format!("the newest revision cannot be {revision}"))) }
 }
 
-/// The header inside a transaction's answers: only the revision; the host fills in the rest on the outermost.
+/// A response header with only the revision. The store fills in the other fields of the outermost header.
 pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..ResponseHeader::default() })
 }
 
 impl<'v> Reader<'v> {
     pub(crate) fn new(view: &'v dyn View, revision: i64, compacted: i64) -> Self {
-        Self {
-            view,
-            revision,
-            compacted,
-            is_writing: false,
-            held: HELD_BYTES,
-            piece_bytes: PIECE_BYTES,
-            counts: None,
-            answers: None,
-            abandoned: None,
-            meter: None,
-        }
+        Self { view, revision, compacted, is_writing: false, sort_bytes: MAX_SORT_BYTES, counts: None, canceled: None, budget: None }
     }
 
-    /// Reads the counters that belong to `view`.
+    /// Creates a reader, loading the newest and the compacted revision from `view`.
     pub fn open(view: &'v dyn View) -> Result<Self> {
         Ok(Self::new(view, newest(view)?, counter(view, COMPACTED, -1)?))
     }
 
-    /// Holds no more than so many bytes of rows in memory while it puts history in order.
+    /// Limits the memory used for sorting rows by revision.
     #[must_use]
+    // RENAME: with_sort_memory
     pub fn holding(self, bytes: usize) -> Self {
-        Self { held: bytes, ..self }
+        Self { sort_bytes: bytes, ..self }
     }
 
-    /// Gives up walks through many rows, with [`Error::Abandoned`], once `abandoned` is set.
+    /// Aborts long scans with [`Error::Canceled`] once the flag is set.
     #[must_use]
-    pub fn until(self, abandoned: &'v AtomicBool) -> Self {
-        Self { abandoned: Some(abandoned), ..self }
+    // RENAME: with_cancel_flag
+    pub fn until(self, canceled: &'v AtomicBool) -> Self {
+        Self { canceled: Some(canceled), ..self }
     }
 
-    /// Gives up a range, a page or a transaction, with [`Error::Abandoned`], once `meter` has no room for its answer.
+    /// Aborts a range, page or transaction with [`Error::Canceled`] once the budget has no memory for its response.
     #[must_use]
-    pub fn metered(self, meter: Option<&'v Meter>) -> Self {
-        Self { meter, ..self }
+    // RENAME: with_budget
+    pub fn metered(self, budget: Option<&'v Meter>) -> Self {
+        Self { budget, ..self }
     }
 
-    pub(crate) fn afford(&self, bytes: usize) -> Result<()> {
-        if self.meter.is_none_or(|meter| meter(bytes)) { Ok(()) } else { Err(Error::Abandoned) }
+    pub(crate) fn charge_budget(&self, bytes: usize) -> Result<()> {
+        if self.budget.is_none_or(|budget| budget(bytes)) { Ok(()) } else { Err(Error::Abandoned) }
     }
 
-    pub(crate) fn still_wanted(&self) -> Result<()> {
-        if self.abandoned.is_some_and(|abandoned| abandoned.load(atomic::Ordering::Relaxed)) { Err(Error::Abandoned) } else { Ok(()) }
+    pub(crate) fn check_canceled(&self) -> Result<()> {
+        if self.canceled.is_some_and(|canceled| canceled.load(atomic::Ordering::Relaxed)) { Err(Error::Abandoned) } else { Ok(()) }
     }
 
     /// The newest revision.
@@ -150,7 +138,7 @@ impl<'v> Reader<'v> {
         self.compacted
     }
 
-    /// Refuses a revision that is not there yet or not any more; 0 and less mean the newest.
+    /// Rejects a future or compacted revision. Zero or less means the newest.
     pub(crate) fn resolve(&self, revision: i64) -> Result<i64> {
         if revision <= 0 {
             return Ok(self.revision);
@@ -169,7 +157,7 @@ impl<'v> Reader<'v> {
         self.view.get(Table::CURRENT, key)
     }
 
-    /// Shows `visit` every key of the span as it stood at `at`, in key order.
+    /// Calls `visit` for every key of the span as of revision `at`, in key order.
     pub(crate) fn visit(&self, span: Span<'_>, at: i64, visit: Visit<'_>) -> Result<()> {
         if span.is_empty() {
             return Ok(());
@@ -185,7 +173,7 @@ impl<'v> Reader<'v> {
         }
         let mut cursor = self.view.scan(Table::CURRENT, span.start(), span.end())?;
         while let Some((key, row)) = cursor.row() {
-            self.still_wanted()?;
+            self.check_canceled()?;
             if visit(key, Record::decode(row)?)?.is_break() {
                 break;
             }
@@ -205,7 +193,7 @@ impl<'v> Reader<'v> {
         if at >= self.revision {
             return Ok(());
         }
-        // The newest come first. Without an end, a search that finds none would go through all that is deleted behind the key.
+        // Versions sort newest first. Without the upper bound, a miss would cross all tombstones after the key.
         let (newest, none) = (Revision { main: at, sub: u32::MAX }, Revision::default());
         let cursor = self.view.scan(Table::OLD, &old_key(key, newest), Some(&old_key(key, none)))?;
         if let Some((_, row)) = cursor.row().filter(|(_, row)| !row.is_empty()) {
@@ -218,7 +206,7 @@ impl<'v> Reader<'v> {
         let mut current = self.view.scan(Table::CURRENT, start, end)?;
         let mut groups = OldGroups::new(self.view, start, end)?;
         loop {
-            self.still_wanted()?;
+            self.check_canceled()?;
             let latest = current.row();
             let order = match (latest, groups.key.as_deref()) {
                 (None, None) => return Ok(()),
@@ -226,18 +214,18 @@ impl<'v> Reader<'v> {
                 (None, Some(_)) => Ordering::Greater,
                 (Some((key, _)), Some(old)) => key.cmp(old),
             };
-            let mut shown = false;
+            let mut visited = false;
             if let Some((key, row)) = latest.filter(|_| order.is_le()) {
                 let record = Record::decode(row)?;
                 if record.modified.main <= at {
-                    shown = true;
+                    visited = true;
                     if visit(key, record)?.is_break() {
                         return Ok(());
                     }
                 }
             }
             if order.is_ge()
-                && let Some((key, row)) = groups.take((!shown).then_some(at))?
+                && let Some((key, row)) = groups.take((!visited).then_some(at))?
                 && visit(&key, Record::decode(&row)?)?.is_break()
             {
                 return Ok(());
@@ -248,8 +236,8 @@ impl<'v> Reader<'v> {
         }
     }
 
-    /// etcd's Range of one key at its newest, without a view: `get` reads a row as it is now, and `revision` was the newest one shortly
-    /// before. None when there is more to it: a filter, an old revision, no row, one that is newer still, or a value that has gone meanwhile.
+    /// Fast path for a Range of one key at the newest revision, without a view. `get` reads the current row, and `revision` was the newest
+    /// shortly before. Returns `None` if the full path is needed: for a filter, an old revision, a missing or newer row, or a purged value.
     #[must_use]
     pub fn latest(request: &RangeRequest, revision: i64, get: impl Fn(Table, &[u8]) -> Option<Bytes>) -> Option<RangeResponse> {
         if !request.range_end.is_empty() || request.revision > 0 || is_filtered(request) {
@@ -259,8 +247,8 @@ impl<'v> Reader<'v> {
         let record = Record::decode(&row).ok().filter(|record| record.modified.main <= revision)?;
         let value = match record.value {
             _ if request.keys_only || request.count_only => Bytes::new(),
-            Value::Here(value) => row.slice_ref(value),
-            Value::Apart(_) => get(Table::VALUE, &log_key(record.modified))?,
+            Value::Inline(value) => row.slice_ref(value),
+            Value::Blob(_) => get(Table::VALUE, &log_key(record.modified))?,
         };
         let kvs = if request.count_only { Vec::new() } else { vec![record.with_value(request.key.clone(), value)] };
         Some(RangeResponse { header: header(revision), kvs, more: false, count: 1 })
@@ -268,41 +256,41 @@ impl<'v> Reader<'v> {
 
     /// etcd's Range. The header holds only the revision.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse> {
-        self.range_within(request, &mut Room::new(ANSWER_BYTES))
+        self.range_within(request, &mut ResponseSize::new(MAX_RESPONSE_BYTES))
     }
 
-    /// The same as a part of an answer that has other parts.
-    pub(crate) fn range_within(&self, request: &RangeRequest, room: &mut Room) -> Result<RangeResponse> {
-        let plan = Plan::new(request)?;
-        // Who sorts by values needs them, even if they are not shown.
+    /// A Range whose size counts towards a larger response.
+    pub(crate) fn range_within(&self, request: &RangeRequest, response_size: &mut ResponseSize) -> Result<RangeResponse> {
+        let plan = RangePlan::new(request)?;
+        // Sorting by value needs the values even if the response omits them.
         let keys_only = request.keys_only && plan.target != SortTarget::Value;
-        // Values that lie apart are read only for the keys that are left after sorting.
-        let may_wait = !keys_only && plan.limit.saturating_add(1) < plan.reach && plan.target != SortTarget::Value;
-        let (mut found, mut have_waited) = (Vec::new(), false);
+        // Defer reading blobs until sorting has decided which keys are returned.
+        let may_defer = !keys_only && plan.limit.saturating_add(1) < plan.candidates && plan.target != SortTarget::Value;
+        let (mut found, mut has_deferred) = (Vec::new(), false);
         let mut response = self.find(&plan, |key, record| {
-            let waits = may_wait && record.value.is_apart();
-            have_waited |= waits;
-            let next = record.or_bare(keys_only || waits).to_key_value(key, self.view)?;
-            room.take(&next.key, &next.value)?;
-            self.afford(room.taken)?;
+            let is_deferred = may_defer && record.value.is_blob();
+            has_deferred |= is_deferred;
+            let next = record.without_value_if(keys_only || is_deferred).to_key_value(key, self.view)?;
+            response_size.take(&next.key, &next.value)?;
+            self.charge_budget(response_size.taken)?;
             found.push(next);
-            if plan.is_crowded(found.len()) {
+            if plan.should_trim(found.len()) {
                 plan.sort(&mut found);
-                room.taken -= found.drain(plan.limit..).map(|left| weight(&left.key, &left.value)).sum::<usize>();
+                response_size.taken -= found.drain(plan.limit..).map(|left| size_bytes(&left.key, &left.value)).sum::<usize>();
             }
             Ok(())
         })?;
         plan.sort(&mut found);
         found.truncate(plan.limit);
-        for KeyValue { key, value, .. } in found.iter_mut().filter(|found| have_waited && found.value.is_empty()) {
+        for KeyValue { key, value, .. } in found.iter_mut().filter(|found| has_deferred && found.value.is_empty()) {
             self.visit_one(key, self.resolve(request.revision)?, &mut |_, record| {
                 *value = record.read_value(self.view)?.into_owned().into();
                 Ok(ControlFlow::Break(()))
             })?;
-            room.grow(value.len())?;
-            self.afford(room.taken)?;
+            response_size.grow(value.len())?;
+            self.charge_budget(response_size.taken)?;
         }
-        // Nobody is charged for the room of those that were sorted out. A short list is not worth moving.
+        // Release the capacity of the dropped keys, which is not charged to any budget. A short list is not worth reallocating.
         found.shrink_to(found.len() * 2 + 4);
         if request.keys_only {
             for found in &mut found {
@@ -313,8 +301,8 @@ impl<'v> Reader<'v> {
         Ok(response)
     }
 
-    /// The first keys of a Range without an order or filters of its own: no more than its limit, and none behind the one with which they
-    /// have `bytes`. `more` says whether that left any out. All keys are counted, unless it was their bytes that ended the page.
+    /// The first keys of an unsorted, unfiltered Range: at most its limit, and ending with the key that reaches `bytes`. `more` says whether
+    /// keys were left out. `count` covers the whole range unless the page ended because of `bytes`.
     pub fn page(&self, request: &RangeRequest, bytes: usize) -> Result<RangeResponse> {
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let limit = if request.count_only { 0 } else { limit };
@@ -322,91 +310,85 @@ impl<'v> Reader<'v> {
         let count = self.count(request, |key, record| {
             if kvs.len() >= limit || taken >= bytes {
                 more = !request.count_only;
-                return Ok(if kvs.len() >= limit { Then::Count } else { Then::Stop });
+                return Ok(if kvs.len() >= limit { AfterKey::Count } else { AfterKey::Stop });
             }
-            let next = record.or_bare(request.keys_only).to_key_value(key, self.view)?;
-            taken += weight(&next.key, &next.value);
-            self.afford(taken)?;
+            let next = record.without_value_if(request.keys_only).to_key_value(key, self.view)?;
+            taken += size_bytes(&next.key, &next.value);
+            self.charge_budget(taken)?;
             kvs.push(next);
-            Ok(Then::Next)
+            Ok(AfterKey::Next)
         })?;
         Ok(RangeResponse { header: header(self.revision), kvs, more, count })
     }
 
-    /// Shows what a Range wants, in the order of the keys and no more of it than its plan needs. The answer has everything else.
-    pub(crate) fn find(&self, plan: &Plan<'_>, mut show: impl FnMut(&[u8], Record<'_>) -> Result<()>) -> Result<RangeResponse> {
+    /// Calls `emit` in key order for the matching keys that the plan needs. Returns the response without `kvs`.
+    pub(crate) fn find(&self, plan: &RangePlan<'_>, mut emit: impl FnMut(&[u8], Record<'_>) -> Result<()>) -> Result<RangeResponse> {
         let request = plan.request;
         let mut matching: usize = 0;
         let count = self.count(request, |key, record| {
             if request.count_only {
-                return Ok(Then::Count);
+                return Ok(AfterKey::Count);
             }
-            if plan.keep(&record) {
+            if plan.matches(&record) {
                 matching += 1;
-                if matching > plan.reach {
-                    return Ok(Then::Count);
+                if matching > plan.candidates {
+                    return Ok(AfterKey::Count);
                 }
-                show(key, record)?;
+                emit(key, record)?;
             }
-            Ok(Then::Next)
+            Ok(AfterKey::Next)
         })?;
         Ok(RangeResponse { header: header(self.revision), kvs: Vec::new(), more: matching > plan.limit, count })
     }
 }
 
-/// Whether a Range leaves keys out by their revisions.
+/// Whether a Range filters keys by revision.
 fn is_filtered(request: &RangeRequest) -> bool {
     [request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision] != [0; 4]
 }
 
-/// Keys that are not worth sorting before all have been found.
-const CROWD: usize = 1024;
+/// Fewer keys than this are not sorted before the scan ends.
+const MIN_EARLY_SORT_KEYS: usize = 1024;
 
-/// What a Range wants besides its keys.
-pub(crate) struct Plan<'a> {
+/// The sort order, limit and filters of a Range.
+pub(crate) struct RangePlan<'a> {
     request: &'a RangeRequest,
     order: SortOrder,
     target: SortTarget,
-    /// Keys in the answer at most.
+    /// The most keys in the response.
     pub limit: usize,
-    /// Matching keys, in their own order, that those are chosen from.
-    reach: usize,
+    /// How many matching keys, in key order, the response is chosen from.
+    candidates: usize,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> RangePlan<'a> {
     pub fn new(request: &'a RangeRequest) -> Result<Self> {
         let order = SortOrder::try_from(request.sort_order).map_err(|_| Error::InvalidSortOption)?;
         let target = SortTarget::try_from(request.sort_target).map_err(|_| Error::InvalidSortOption)?;
         let limit = if request.limit > 0 { usize::try_from(request.limit).unwrap_or(usize::MAX) } else { usize::MAX };
-        let (order, reach) = match (order, target) {
-            // They come in this order already.
+        let (order, candidates) = match (order, target) {
+            // The scan already has this order.
             (SortOrder::None | SortOrder::Ascend, SortTarget::Key) => (SortOrder::None, limit),
-            // By anything else, no order means ascending. No more than the limit and one are taken by their keys then, and those are sorted:
-            // so etcd does, unless there is a filter.
+            // For other targets, no order means ascending. Without a filter, etcd then sorts only the first limit + 1 keys in key order.
             (SortOrder::None, _) if !is_filtered(request) => (SortOrder::Ascend, limit.saturating_add(1)),
             (SortOrder::None, _) => (SortOrder::Ascend, usize::MAX),
             (order, _) => (order, usize::MAX),
         };
-        Ok(Self { request, order, target, limit, reach })
+        Ok(Self { request, order, target, limit, candidates })
     }
 
-    /// Whether enough have been found that most of them can be let go: what comes last in the wanted order will not be in the answer.
-    fn is_crowded(&self, found: usize) -> bool {
-        found > self.limit.saturating_mul(2).max(CROWD)
+    /// Whether enough keys have accumulated to sort them now and drop those beyond the limit.
+    fn should_trim(&self, found: usize) -> bool {
+        found > self.limit.saturating_mul(2).max(MIN_EARLY_SORT_KEYS)
     }
 
-    /// No other order than that of the keys is wanted.
+    /// Whether the response is in key order.
     pub fn is_by_key(&self) -> bool {
         self.order == SortOrder::None
     }
 
-    /// Every key is wanted, with its value.
-    pub fn is_plain(&self) -> bool {
-        !(self.request.keys_only || self.request.count_only || is_filtered(self.request))
-    }
-
-    /// Whether no filter leaves the record out.
-    pub fn keep(&self, record: &Record<'_>) -> bool {
+    /// Whether the record passes the revision filters.
+    pub fn matches(&self, record: &Record<'_>) -> bool {
         let request = self.request;
         let Revision { main, .. } = record.modified;
         (request.min_mod_revision == 0 || main >= request.min_mod_revision)
@@ -437,7 +419,7 @@ impl<'a> Plan<'a> {
 /// The superseded records of a range, one key at a time.
 struct OldGroups<'a> {
     cursor: Box<dyn crate::table::Cursor + 'a>,
-    /// The key the cursor stands in.
+    /// The key whose versions the cursor is at.
     key: Option<Vec<u8>>,
 }
 
@@ -455,16 +437,16 @@ impl<'a> OldGroups<'a> {
         Ok(())
     }
 
-    /// The key's record as of `at`, if that is wanted and it was there; goes to the next key. Its other versions, which may be thousands, are not read.
+    /// Moves to the next key. If `at` is given, first returns this key's record as of `at`. Its other versions, possibly thousands, are skipped.
     fn take(&mut self, at: Option<i64>) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
         let Some(key) = self.key.take() else { return Ok(None) };
-        let behind = behind_old(&key);
+        let upper_bound = old_upper_bound(&key);
         let mut found = None;
         if let Some(at) = at {
             self.cursor.skip_to(&old_key(&key, Revision { main: at, sub: u32::MAX }))?;
-            found = self.cursor.row().filter(|(old, row)| *old < &behind[..] && !row.is_empty()).map(|(_, row)| row.to_vec());
+            found = self.cursor.row().filter(|(old, row)| *old < &upper_bound[..] && !row.is_empty()).map(|(_, row)| row.to_vec());
         }
-        self.cursor.skip_to(&behind)?;
+        self.cursor.skip_to(&upper_bound)?;
         self.read_key()?;
         Ok(found.map(|row| (key, row)))
     }

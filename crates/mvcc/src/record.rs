@@ -1,4 +1,4 @@
-//! How rows are written: fixed big-endian heads, so that byte order is the order of revisions.
+//! The on-disk encoding of rows and their keys. Numbers are fixed-width and big-endian, so that byte order is revision order.
 
 use crate::table::{Table, View};
 use crate::{Error, Result};
@@ -6,20 +6,20 @@ use bytes::{BufMut, Bytes, BytesMut};
 use std::borrow::Cow;
 use tricorn_proto::mvccpb::KeyValue;
 
-/// One change: the revision of its transaction, and its place within it.
+/// Identifies one change: its transaction's revision, and its index within the transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct Revision {
     pub main: i64,
     pub sub: u32,
 }
 
-const HEAD: usize = 36;
-const LOG_HEAD: usize = 13;
-/// Set in a record's revision, which is never negative, where the length of the value stands in the place of the value.
-const APART: i64 = i64::MIN;
-/// What the first byte of a LOG row can say.
+const RECORD_HEADER_BYTES: usize = 36;
+const LOG_HEADER_BYTES: usize = 13;
+/// The sign bit of a record's revision. If set, the value is a blob and the record holds its length instead.
+const BLOB_FLAG: i64 = i64::MIN;
+/// Flags in the first byte of a LOG row.
 const DELETED: u8 = 1;
-const WAS_APART: u8 = 2;
+const PREVIOUS_IS_BLOB: u8 = 2;
 
 fn damaged(what: &str) -> Error {
     Error::State(format!("damaged {what} row"))
@@ -38,22 +38,22 @@ fn read_u32(bytes: &[u8], what: &str) -> Result<u32> {
 /// Where a record's value is.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Value<'a> {
-    /// In its row.
-    Here(&'a [u8]),
-    /// In [`Table::VALUE`], under the record's revision; it has so many bytes.
-    Apart(u32),
+    /// In the record itself.
+    Inline(&'a [u8]),
+    /// A blob of this length, in [`Table::VALUE`] under the record's revision.
+    Blob(u32),
 }
 
 impl Value<'_> {
     pub fn len(self) -> usize {
         match self {
-            Self::Here(value) => value.len(),
-            Self::Apart(length) => length as usize,
+            Self::Inline(value) => value.len(),
+            Self::Blob(length) => length as usize,
         }
     }
 
-    pub fn is_apart(self) -> bool {
-        matches!(self, Self::Apart(_))
+    pub fn is_blob(self) -> bool {
+        matches!(self, Self::Blob(_))
     }
 }
 
@@ -69,25 +69,25 @@ pub(crate) struct Record<'a> {
 
 impl<'a> Record<'a> {
     pub fn decode(row: &'a [u8]) -> Result<Self> {
-        let (head, rest) = row.split_at_checked(HEAD).ok_or_else(|| damaged("record"))?;
+        let (head, rest) = row.split_at_checked(RECORD_HEADER_BYTES).ok_or_else(|| damaged("record"))?;
         let main = read_i64(&head[8..], "record")?;
         Ok(Self {
             create: read_i64(head, "record")?,
-            modified: Revision { main: main & !APART, sub: read_u32(&head[16..], "record")? },
+            modified: Revision { main: main & !BLOB_FLAG, sub: read_u32(&head[16..], "record")? },
             version: read_i64(&head[20..], "record")?,
             lease: read_i64(&head[28..], "record")?,
-            value: if main & APART == 0 { Value::Here(rest) } else { Value::Apart(read_u32(rest, "record")?) },
+            value: if main & BLOB_FLAG == 0 { Value::Inline(rest) } else { Value::Blob(read_u32(rest, "record")?) },
         })
     }
 
     pub fn encode(&self) -> Bytes {
-        let (mark, rest) = match self.value {
-            Value::Here(value) => (0, value),
-            Value::Apart(length) => (APART, &length.to_be_bytes()[..]),
+        let (flag, rest) = match self.value {
+            Value::Inline(value) => (0, value),
+            Value::Blob(length) => (BLOB_FLAG, &length.to_be_bytes()[..]),
         };
-        let mut row = BytesMut::with_capacity(HEAD + rest.len());
+        let mut row = BytesMut::with_capacity(RECORD_HEADER_BYTES + rest.len());
         row.put_i64(self.create);
-        row.put_i64(self.modified.main | mark);
+        row.put_i64(self.modified.main | flag);
         row.put_u32(self.modified.sub);
         row.put_i64(self.version);
         row.put_i64(self.lease);
@@ -95,26 +95,26 @@ impl<'a> Record<'a> {
         row.freeze()
     }
 
-    /// Bytes of its head and its value, wherever that is.
+    /// Size of the header and the value, even if that is a blob.
     pub fn bytes(&self) -> usize {
-        HEAD + self.value.len()
+        RECORD_HEADER_BYTES + self.value.len()
     }
 
-    /// The same with an empty value where only keys are wanted.
-    pub fn or_bare(self, keys_only: bool) -> Self {
-        if keys_only { Self { value: Value::Here(&[]), ..self } } else { self }
+    /// Drops the value if `keys_only` is set.
+    pub fn without_value_if(self, keys_only: bool) -> Self {
+        if keys_only { Self { value: Value::Inline(&[]), ..self } } else { self }
     }
 
-    /// Its value, from the view that it was read in.
+    /// The value. A blob is read from `view`, which must be the view that the record came from.
     pub fn read_value(&self, view: &dyn View) -> Result<Cow<'a, [u8]>> {
         Ok(match self.value {
-            Value::Here(value) => Cow::Borrowed(value),
-            Value::Apart(_) => Cow::Owned(self.fetch(view)?.into()),
+            Value::Inline(value) => Cow::Borrowed(value),
+            Value::Blob(_) => Cow::Owned(self.read_blob(view)?.into()),
         })
     }
 
-    /// A value that is apart.
-    fn fetch(&self, view: &dyn View) -> Result<Bytes> {
+    /// Reads the record's blob.
+    fn read_blob(&self, view: &dyn View) -> Result<Bytes> {
         let Revision { main, sub } = self.modified;
         let value = view.get(Table::VALUE, &log_key(self.modified))?.filter(|value| value.len() == self.value.len());
         value.ok_or_else(|| Error::State(format!("revision {main}.{sub} has lost its value")))
@@ -133,10 +133,10 @@ impl<'a> Record<'a> {
 /// The wire form of a whole row of `view`, sharing the row's bytes.
 pub(crate) fn shared_key_value(key: Bytes, row: &Bytes, view: &dyn View) -> Result<KeyValue> {
     let record = Record::decode(row)?;
-    Ok(record.with_value(key, if record.value.is_apart() { record.fetch(view)? } else { row.slice(HEAD..) }))
+    Ok(record.with_value(key, if record.value.is_blob() { record.read_blob(view)? } else { row.slice(RECORD_HEADER_BYTES..) }))
 }
 
-/// Appends `key` so that it ends by itself and sorts as before: 00 becomes 00 FF, the end is 00 00.
+/// Appends `key` in a self-delimiting form that preserves order: 00 is escaped as 00 FF, and 00 00 ends the key.
 fn put_key(out: &mut Vec<u8>, key: &[u8]) {
     for part in key.split_inclusive(|byte| *byte == 0) {
         out.extend_from_slice(part);
@@ -154,8 +154,8 @@ pub(crate) fn old_prefix(key: &[u8]) -> Vec<u8> {
     out
 }
 
-/// What lies behind all OLD rows of `key`, and before those of the next.
-pub(crate) fn behind_old(key: &[u8]) -> Vec<u8> {
+/// A key greater than all OLD rows of `key` and less than those of any later key.
+pub(crate) fn old_upper_bound(key: &[u8]) -> Vec<u8> {
     let mut out = old_prefix(key);
     out.pop();
     out.push(1);
@@ -171,7 +171,7 @@ pub(crate) fn old_key(key: &[u8], revision: Revision) -> Vec<u8> {
     out
 }
 
-/// Takes an OLD row's key apart.
+/// Decodes an OLD row's key.
 pub(crate) fn split_old_key(row: &[u8]) -> Result<(Vec<u8>, Revision)> {
     let mut key = Vec::with_capacity(row.len());
     let mut rest = row;
@@ -207,33 +207,33 @@ pub(crate) fn split_log_key(row: &[u8]) -> Result<Revision> {
     Ok(Revision { main: read_i64(row, "log")?, sub: read_u32(row.get(8..).unwrap_or_default(), "log")? })
 }
 
-/// What a LOG row says: which key changed, how, and what it was before.
+/// A LOG row: which key changed, how, and which version that superseded.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LogRow<'a> {
     pub deleted: bool,
     /// The version this one superseded; zero when there was none.
     pub previous: Revision,
     /// That version has a row in [`Table::VALUE`].
-    pub was_apart: bool,
+    pub previous_is_blob: bool,
     pub key: &'a [u8],
 }
 
 impl<'a> LogRow<'a> {
     pub fn decode(row: &'a [u8]) -> Result<Self> {
-        if row.len() < LOG_HEAD {
+        if row.len() < LOG_HEADER_BYTES {
             return Err(damaged("log"));
         }
         Ok(Self {
             deleted: row[0] & DELETED != 0,
-            was_apart: row[0] & WAS_APART != 0,
+            previous_is_blob: row[0] & PREVIOUS_IS_BLOB != 0,
             previous: Revision { main: read_i64(&row[1..], "log")?, sub: read_u32(&row[9..], "log")? },
-            key: &row[LOG_HEAD..],
+            key: &row[LOG_HEADER_BYTES..],
         })
     }
 
     pub fn encode(&self) -> Bytes {
-        let mut row = BytesMut::with_capacity(LOG_HEAD + self.key.len());
-        row.put_u8((u8::from(self.deleted) * DELETED) | (u8::from(self.was_apart) * WAS_APART));
+        let mut row = BytesMut::with_capacity(LOG_HEADER_BYTES + self.key.len());
+        row.put_u8((u8::from(self.deleted) * DELETED) | (u8::from(self.previous_is_blob) * PREVIOUS_IS_BLOB));
         row.put_i64(self.previous.main);
         row.put_u32(self.previous.sub);
         row.put_slice(self.key);

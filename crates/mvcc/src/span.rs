@@ -1,27 +1,23 @@
-//! Ranges of keys as etcd writes them.
+//! Key ranges in etcd's `key` and `range_end` convention.
 
 use bytes::Bytes;
 use tricorn_proto::etcdserverpb::RangeRequest;
 
-/// The two ends of a Range, for those who remember it.
+/// The owned bounds of a Range, for use as a cache key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Ends {
+pub(crate) struct Bounds {
     pub key: Bytes,
     pub range_end: Bytes,
 }
 
-impl Ends {
-    /// Copies: those of the request are parts of a larger buffer, which must not live as long.
+impl Bounds {
+    /// Copies the bounds, because the request's are slices of a larger buffer that the cache must not keep alive.
     pub fn of(request: &RangeRequest) -> Self {
         Self { key: Bytes::copy_from_slice(&request.key), range_end: Bytes::copy_from_slice(&request.range_end) }
     }
 
-    pub fn are_of(&self, request: &RangeRequest) -> bool {
-        self.key == request.key && self.range_end == request.range_end
-    }
-
-    /// The bytes that those of a request would take.
-    pub fn weight(request: &RangeRequest) -> usize {
+    /// The size of a request's bounds.
+    pub fn size_bytes(request: &RangeRequest) -> usize {
         request.key.len() + request.range_end.len()
     }
 }
@@ -33,7 +29,7 @@ pub enum Span<'a> {
     One(&'a [u8]),
     /// This key and all after it.
     From(&'a [u8]),
-    /// From the first up to but without the second.
+    /// From the first key, inclusive, to the second, exclusive.
     Until(&'a [u8], &'a [u8]),
 }
 

@@ -8,21 +8,21 @@ use bytes::Bytes;
 pub struct Table(pub u8);
 
 impl Table {
-    /// Key to its latest record: what a read of the newest revision scans, and nothing else.
+    /// Key => its current record. Reads at the newest revision scan only this table.
     pub const CURRENT: Self = Self(0);
-    /// Key and revision to a superseded record or a tombstone, newest first within a key.
+    /// (Key, revision) => a superseded record or a tombstone, newest first within a key.
     pub const OLD: Self = Self(1);
-    /// Revision to what it changed: watch history, and the walk of compaction.
+    /// Revision => the key that it changed. Used for watch history and compaction. This is not the Raft log.
     pub const LOG: Self = Self(2);
-    /// Lease to its granted and remaining seconds.
+    /// Lease id => its granted and remaining TTL.
     pub const LEASE: Self = Self(3);
-    /// Lease and key, for every key that hangs on a lease.
+    /// (Lease id, key) for every key attached to a lease.
     pub const LEASE_KEY: Self = Self(4);
-    /// Counters of the machine, and whatever its host wants to change together with them.
+    /// The state machine's counters, and anything that the store must update atomically with them.
     pub const META: Self = Self(5);
-    /// Users, roles, and whether they count.
+    /// Users, roles and the auth state.
     pub const AUTH: Self = Self(6);
-    /// Revision to the value that it wrote, if that is large. It stays here when its record is superseded, and goes when that does.
+    /// Revision => the large value (blob) that it wrote. A blob stays here when its record is superseded, and is purged with the record.
     pub const VALUE: Self = Self(7);
     /// Every table, in order.
     pub const ALL: [Self; 8] = [Self::CURRENT, Self::OLD, Self::LOG, Self::LEASE, Self::LEASE_KEY, Self::META, Self::AUTH, Self::VALUE];
@@ -43,25 +43,25 @@ impl Table {
     }
 }
 
-/// Rows as they stood at one moment: everything read through one view belongs together.
+/// A consistent snapshot of all tables.
 pub trait View {
     /// One row.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>>;
 
-    /// The rows from `start` on, in byte order, up to but without `end`; to the table's end when there is none.
+    /// The rows in `start..end` in byte order. Without `end`, up to the end of the table.
     ///
-    /// Who wants a whole table, from the empty key on without an end, does not want it again soon: nothing of it need be kept at hand.
+    /// A full scan, from the empty key and without `end`, is unlikely to be repeated soon, so engines need not cache what it reads.
     fn scan<'a>(&'a self, table: Table, start: &[u8], end: Option<&[u8]>) -> Result<Box<dyn Cursor + 'a>>;
 }
 
-/// A place in an ordered run of rows. It begins at the first one.
+/// A position in a scan. It starts at the first row.
 pub trait Cursor {
-    /// Key and value of the row here; none past the end.
+    /// The current key and value, or `None` past the end.
     fn row(&self) -> Option<(&[u8], &[u8])>;
     /// Goes to the next row.
     fn advance(&mut self) -> Result<()>;
 
-    /// Goes on to the first row from `key` on; never back.
+    /// Advances to the first row at or after `key`. Never moves backwards.
     fn skip_to(&mut self, key: &[u8]) -> Result<()> {
         while self.row().is_some_and(|(here, _)| here < key) {
             self.advance()?;

@@ -1,4 +1,4 @@
-//! What the tests beside the code begin with: no rows, and commands about keys of one byte.
+//! Helpers for unit tests: an empty view, and commands on one-byte keys.
 #![allow(clippy::unwrap_used)]
 
 use crate::{Cursor, Machine, Pending, Place, Reader, Result, Table, View};
@@ -8,10 +8,10 @@ use tricorn_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, 
 use tricorn_proto::peer::Command;
 use tricorn_proto::peer::command::Op;
 
-/// No rows at all.
-pub(crate) struct Nothing;
+/// A view without rows.
+pub(crate) struct EmptyView;
 
-impl View for Nothing {
+impl View for EmptyView {
     fn get(&self, _table: Table, _key: &[u8]) -> Result<Option<Bytes>> {
         Ok(None)
     }
@@ -21,7 +21,7 @@ impl View for Nothing {
     }
 }
 
-impl Cursor for Nothing {
+impl Cursor for EmptyView {
     fn row(&self) -> Option<(&[u8], &[u8])> {
         None
     }
@@ -44,8 +44,8 @@ pub(crate) fn delete(key: u8) -> Op {
     Op::DeleteRange(DeleteRangeRequest { key: vec![key].into(), ..DeleteRangeRequest::default() })
 }
 
-/// A range as its client reads it from the wire.
-pub(crate) fn joined(reader: Reader<'_>, request: &RangeRequest) -> Result<RangeResponse> {
+/// Runs an encoded range and decodes it as a client would.
+pub(crate) fn decode_range(reader: Reader<'_>, request: &RangeRequest) -> Result<RangeResponse> {
     let (rest, kvs) = reader.range_encoded(request)?;
     Ok(RangeResponse::decode([rest.encode_to_vec(), kvs.concat()].concat().as_slice()).unwrap())
 }

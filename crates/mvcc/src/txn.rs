@@ -1,6 +1,6 @@
-//! Transactions: every comparison of the whole tree is decided first, then the chosen operations run in order.
+//! Transactions. All comparisons, including nested ones, are evaluated first. Then the chosen operations run in order.
 
-use crate::read::{ANSWER_BYTES, Reader, Room, header};
+use crate::read::{MAX_RESPONSE_BYTES, Reader, ResponseSize, header};
 use crate::record::Record;
 use crate::span::Span;
 use crate::table::View;
@@ -17,15 +17,15 @@ use tricorn_proto::etcdserverpb::{Compare, RangeRequest, RangeResponse, RequestO
 /// The outcome of each transaction of the tree, in the order in which they run.
 type Path = Vec<bool>;
 
-/// The revision in the header of a transaction within another: etcd leaves it at zero, and only the outermost one tells it.
-const NESTED: i64 = 0;
+/// The revision in the header of a nested transaction. etcd sets it only in the outermost header.
+const NESTED_REVISION: i64 = 0;
 
 fn chosen(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
     if succeeded { &request.success } else { &request.failure }
 }
 
 impl Reader<'_> {
-    fn decide(&self, request: &TxnRequest, path: &mut Path) -> Result<()> {
+    fn evaluate(&self, request: &TxnRequest, path: &mut Path) -> Result<()> {
         let mut holds = true;
         for compare in &request.compare {
             holds = holds && self.holds(compare)?;
@@ -33,7 +33,7 @@ impl Reader<'_> {
         path.push(holds);
         for op in chosen(request, holds) {
             if let Some(Request::RequestTxn(inner)) = &op.request {
-                self.decide(inner, path)?;
+                self.evaluate(inner, path)?;
             }
         }
         Ok(())
@@ -50,7 +50,7 @@ impl Reader<'_> {
         if any { Ok(all) } else { matches(compare, None, self.view) }
     }
 
-    /// Refuses, before anything is written, what would fail half way.
+    /// Rejects, before anything is written, a transaction that would fail halfway.
     fn check_path(&self, request: &TxnRequest, path: &mut Iter<'_, bool>) -> Result<()> {
         let succeeded = path.next() == Some(&true);
         for op in chosen(request, succeeded) {
@@ -76,26 +76,26 @@ impl Reader<'_> {
     /// A transaction that only reads. One that writes is refused.
     pub fn txn(&self, request: &TxnRequest) -> Result<TxnResponse> {
         let mut path = Path::new();
-        self.decide(request, &mut path)?;
+        self.evaluate(request, &mut path)?;
         self.check_path(request, &mut path.iter())?;
-        let mut response = self.run(request, &mut path.iter(), &mut Room::new(ANSWER_BYTES))?;
+        let mut response = self.run(request, &mut path.iter(), &mut ResponseSize::new(MAX_RESPONSE_BYTES))?;
         response.header = header(self.revision);
         Ok(response)
     }
 
-    fn run(&self, request: &TxnRequest, path: &mut Iter<'_, bool>, room: &mut Room) -> Result<TxnResponse> {
+    fn run(&self, request: &TxnRequest, path: &mut Iter<'_, bool>, response_size: &mut ResponseSize) -> Result<TxnResponse> {
         let succeeded = path.next() == Some(&true);
         let ops = chosen(request, succeeded);
         let mut responses = Vec::with_capacity(ops.len());
         for op in ops {
             let response = match &op.request {
-                Some(Request::RequestRange(range)) => Response::ResponseRange(self.range_within(range, room)?),
-                Some(Request::RequestTxn(inner)) => Response::ResponseTxn(self.run(inner, path, room)?),
-                _ => return Err(Error::State("a transaction that writes was given to a reader".into())),
+                Some(Request::RequestRange(range)) => Response::ResponseRange(self.range_within(range, response_size)?),
+                Some(Request::RequestTxn(inner)) => Response::ResponseTxn(self.run(inner, path, response_size)?),
+                _ => return Err(Error::State("a write transaction was passed to a reader".into())),
             };
             responses.push(ResponseOp { response: Some(response) });
         }
-        Ok(TxnResponse { header: header(NESTED), succeeded, responses })
+        Ok(TxnResponse { header: header(NESTED_REVISION), succeeded, responses })
     }
 }
 
@@ -103,7 +103,7 @@ impl Writer<'_, '_> {
     pub fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse> {
         let mut path = Path::new();
         let reader = self.reader();
-        reader.decide(request, &mut path)?;
+        reader.evaluate(request, &mut path)?;
         reader.check_path(request, &mut path.iter())?;
         let mut response = self.run(request, &mut path.iter())?;
         response.header = header(self.revision());
@@ -124,19 +124,19 @@ impl Writer<'_, '_> {
             };
             responses.push(ResponseOp { response: Some(response) });
         }
-        Ok(TxnResponse { header: header(NESTED), succeeded, responses })
+        Ok(TxnResponse { header: header(NESTED_REVISION), succeeded, responses })
     }
 }
 
 impl Writer<'_, '_> {
-    /// A part of the answer. What no longer fits does not undo what is written, and the answer is an error in the end.
+    /// A Range inside a write. If the response gets too large, the writes still apply and the command returns an error at the end.
     fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse> {
         if self.too_large.is_some() {
             return Ok(RangeResponse::default());
         }
         let (counts, is_writing) = (self.pending.counts, self.revision() > self.begin);
         let reader = Reader { counts, is_writing, ..Reader::new(&*self.pending, self.revision(), self.compacted) };
-        match reader.range_within(request, &mut self.room) {
+        match reader.range_within(request, &mut self.response_size) {
             Err(error @ Error::AnswerTooLarge { .. }) => {
                 self.too_large = Some(error);
                 Ok(RangeResponse::default())
@@ -146,7 +146,7 @@ impl Writer<'_, '_> {
     }
 }
 
-/// A missing key counts as zero, except for its value, of which nothing is true.
+/// A missing key compares as zero, except that every comparison of its value is false.
 fn matches(compare: &Compare, record: Option<&Record<'_>>, view: &dyn View) -> Result<bool> {
     let number = |have: Option<i64>, want: i64| have.unwrap_or(0).cmp(&want);
     let target = CompareTarget::try_from(compare.target).unwrap_or(CompareTarget::Version);

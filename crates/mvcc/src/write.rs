@@ -1,7 +1,7 @@
-//! One transaction's writes: all at one revision, each with its own place in it.
+//! Puts and deletes of one transaction. They share a main revision, and each gets its own sub-revision.
 
 use crate::pending::Pending;
-use crate::read::{Reader, Room, header};
+use crate::read::{Reader, ResponseSize, header};
 use crate::record::{LogRow, Record, Revision, attached_key, lease_key, log_key, old_key, shared_key_value};
 use crate::span::Span;
 use crate::table::{Table, View};
@@ -12,32 +12,40 @@ use tricorn_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, PutRe
 use tricorn_proto::mvccpb::event::EventType;
 use tricorn_proto::mvccpb::{Event, KeyValue};
 
-/// Bytes of keys and values in the answer to a write: every member runs it, and holds the answer for a moment.
-const READ_BYTES: usize = 64 << 20;
-/// Bytes of a range that are read at once, to be deleted.
-const PART_BYTES: usize = 256 << 10;
+/// Limit on the keys and values in the response to a write. Every member applies the write and briefly holds its response.
+const MAX_WRITE_RESPONSE_BYTES: usize = 64 << 20;
+/// A range is deleted in batches of this size.
+const DELETE_BATCH_BYTES: usize = 256 << 10;
 
 /// A key and its row.
 type Keyed = (Bytes, Bytes);
 
-/// Writes rows on top of what is pending.
+/// Applies one transaction's changes to the write buffer.
 pub(crate) struct Writer<'p, 'v> {
     pub pending: &'p mut Pending<'v>,
     /// The revision before this transaction.
     pub begin: i64,
     pub compacted: i64,
-    /// What watchers see. Of very much at once, and of large values that nobody recalls, it is not said what was before: history has it.
+    /// Events for watchers. See [`crate::Applied::events`].
     pub events: Vec<Event>,
-    /// What the answer may still hold of what was read.
-    pub room: Room,
-    /// The answer, in the place of one that was too large.
+    /// The size limit of the response.
+    pub response_size: ResponseSize,
+    /// Set once the response exceeds that limit. It replaces the response.
     pub too_large: Option<Error>,
     sub: u32,
 }
 
 impl<'p, 'v> Writer<'p, 'v> {
     pub fn new(pending: &'p mut Pending<'v>, begin: i64, compacted: i64) -> Self {
-        Self { pending, begin, compacted, events: Vec::new(), room: Room::new(READ_BYTES), too_large: None, sub: 0 }
+        Self {
+            pending,
+            begin,
+            compacted,
+            events: Vec::new(),
+            response_size: ResponseSize::new(MAX_WRITE_RESPONSE_BYTES),
+            too_large: None,
+            sub: 0,
+        }
     }
 
     /// The revision a read inside the transaction sees.
@@ -58,7 +66,7 @@ impl<'p, 'v> Writer<'p, 'v> {
     pub fn put(&mut self, request: &PutRequest) -> Result<PutResponse> {
         let before = self.pending.get(Table::CURRENT, &request.key)?;
         let old = before.as_deref().map(Record::decode).transpose()?;
-        // The lease first: so etcd answers, although within a transaction it looks at the key first.
+        // etcd checks the lease first here, although inside a transaction it checks the key first.
         if request.lease != 0 && self.pending.get(Table::LEASE, &lease_key(request.lease))?.is_none() {
             return Err(Error::LeaseNotFound);
         }
@@ -73,42 +81,43 @@ impl<'p, 'v> Writer<'p, 'v> {
             modified: revision,
             version: old.map_or(0, |old| old.version) + 1,
             lease,
-            value: self.pending.place(revision, kept.as_deref().unwrap_or(&request.value)),
+            value: self.pending.store_value(revision, kept.as_deref().unwrap_or(&request.value)),
         };
         let row = record.encode();
-        // A copy: an event that waits for a slow client would keep all commands that came with this one.
+        // Copy the key, or an event queued for a slow watcher would keep the buffer of the whole log entry alive.
         let kv = shared_key_value(Bytes::copy_from_slice(&request.key), &row, &*self.pending)?;
         let prev_kv = self.change(kv, revision, before.as_ref(), Some(row), request.prev_kv)?;
         Ok(PutResponse { header: header(revision.main), prev_kv })
     }
 
-    /// Does what [`Writer::replace`] does, and tells watchers that `kv` has come of it. Returns what the key was, if that `is_asked`.
+    /// Calls [`Writer::replace`] and emits an event for `kv`. Returns the previous key-value pair if `wants_prev_kv` is set.
     fn change(
         &mut self,
         kv: KeyValue,
         revision: Revision,
         before: Option<&Bytes>,
         row: Option<Bytes>,
-        is_asked: bool,
+        wants_prev_kv: bool,
     ) -> Result<Option<KeyValue>> {
         let kind = if row.is_some() { EventType::Put } else { EventType::Delete };
-        let is_held = self.replace(&kv.key, revision, before, row)?;
-        let is_asked = is_asked && self.too_large.is_none();
-        let was = before.filter(|_| is_held || is_asked).map(|row| shared_key_value(kv.key.clone(), row, &*self.pending)).transpose()?;
-        let told = if is_asked { was.clone().and_then(|was| self.told(was)) } else { None };
-        // Most commands change one key, and need no room for more.
+        let in_event = self.replace(&kv.key, revision, before, row)?;
+        let wants_prev_kv = wants_prev_kv && self.too_large.is_none();
+        let previous_kv =
+            before.filter(|_| in_event || wants_prev_kv).map(|row| shared_key_value(kv.key.clone(), row, &*self.pending)).transpose()?;
+        let prev_kv = if wants_prev_kv { previous_kv.clone().and_then(|previous_kv| self.charge_prev_kv(previous_kv)) } else { None };
+        // Most commands change one key, so avoid the default growth.
         if self.events.is_empty() {
             self.events.reserve_exact(1);
         }
-        self.events.push(Event { r#type: kind.into(), kv: Some(kv), prev_kv: was.filter(|_| is_held) });
-        Ok(told)
+        self.events.push(Event { r#type: kind.into(), kv: Some(kv), prev_kv: previous_kv.filter(|_| in_event) });
+        Ok(prev_kv)
     }
 
-    /// What a key was, as a part of the answer. What no longer fits does not undo what is written, and the answer is an error in the end: members
-    /// of different builds must agree on what is there, whatever each of them can tell of it.
-    fn told(&mut self, was: KeyValue) -> Option<KeyValue> {
-        self.too_large = self.room.take(&was.key, &was.value).err();
-        self.too_large.is_none().then_some(was)
+    /// Charges a `prev_kv` to the response. If it does not fit, the write still applies and the command returns an error at the end: members of
+    /// different versions must agree on the state even if their response limits differ.
+    fn charge_prev_kv(&mut self, previous_kv: KeyValue) -> Option<KeyValue> {
+        self.too_large = self.response_size.take(&previous_kv.key, &previous_kv.value).err();
+        self.too_large.is_none().then_some(previous_kv)
     }
 
     pub fn delete_range(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse> {
@@ -125,7 +134,7 @@ impl<'p, 'v> Writer<'p, 'v> {
         Ok(DeleteRangeResponse { header: header(self.revision()), deleted, prev_kvs })
     }
 
-    /// The first keys of a span with their latest rows, and the key that comes next, if those are not all.
+    /// The first batch of a span's keys with their current rows, and the next key if there are more.
     fn first_rows(&self, span: Span<'_>) -> Result<(Vec<Keyed>, Option<Bytes>)> {
         if let Span::One(key) = span {
             let row = self.pending.get(Table::CURRENT, key)?;
@@ -134,7 +143,7 @@ impl<'p, 'v> Writer<'p, 'v> {
         let (mut rows, mut bytes, mut next) = (Vec::new(), 0, None);
         self.reader().visit(span, self.revision(), &mut |key, record| {
             let key = Bytes::copy_from_slice(key);
-            if bytes >= PART_BYTES {
+            if bytes >= DELETE_BATCH_BYTES {
                 next = Some(key);
                 return Ok(ControlFlow::Break(()));
             }
@@ -154,35 +163,35 @@ impl<'p, 'v> Writer<'p, 'v> {
         Ok(())
     }
 
-    /// Removes a key whose latest row is `before`, and says what it was, if that `is_asked`.
-    fn remove(&mut self, key: Bytes, before: &Bytes, is_asked: bool) -> Result<Option<KeyValue>> {
+    /// Deletes a key whose current row is `before`. Returns the previous key-value pair if `wants_prev_kv` is set.
+    fn remove(&mut self, key: Bytes, before: &Bytes, wants_prev_kv: bool) -> Result<Option<KeyValue>> {
         let revision = self.next();
-        self.change(KeyValue { key, mod_revision: revision.main, ..KeyValue::default() }, revision, Some(before), None, is_asked)
+        self.change(KeyValue { key, mod_revision: revision.main, ..KeyValue::default() }, revision, Some(before), None, wants_prev_kv)
     }
 
-    /// Makes `row` the latest of a key in the place of `before`; none deletes it. Returns whether an event is to say what it was.
+    /// Replaces a key's current row `before` with `row`, or deletes the key. Returns whether the event should include `prev_kv`.
     pub fn replace(&mut self, key: &Bytes, revision: Revision, before: Option<&Bytes>, row: Option<Bytes>) -> Result<bool> {
         let old = before.map(|row| Record::decode(row)).transpose()?;
         let new = row.as_deref().map(Record::decode).transpose()?;
-        let [held, lease] = [old, new].map(|record| record.map_or(0, |record| record.lease));
-        if held != lease && held != 0 {
-            self.pending.delete(Table::LEASE_KEY, attached_key(held, key).into());
+        let [old_lease, lease] = [old, new].map(|record| record.map_or(0, |record| record.lease));
+        if old_lease != lease && old_lease != 0 {
+            self.pending.delete(Table::LEASE_KEY, attached_key(old_lease, key).into());
         }
-        if held != lease && lease != 0 {
+        if old_lease != lease && lease != 0 {
             self.pending.put(Table::LEASE_KEY, attached_key(lease, key).into(), Bytes::new());
         }
         if row.is_none() {
-            // First, as it sorts: the rows of a deleted range then come in their order.
+            // The tombstone sorts before the superseded record. Writing it first keeps the rows of a deleted range in key order.
             self.pending.put(Table::OLD, old_key(key, revision).into(), Bytes::new());
         }
-        let is_held = old.zip(before).is_some_and(|(old, row)| self.pending.supersede(key, &old, row));
-        let (previous, was_apart) = old.map(|old| (old.modified, old.value.is_apart())).unwrap_or_default();
-        let logged = LogRow { deleted: row.is_none(), previous, was_apart, key };
+        let in_event = old.zip(before).is_some_and(|(old, row)| self.pending.supersede(key, &old, row));
+        let (previous, previous_is_blob) = old.map(|old| (old.modified, old.value.is_blob())).unwrap_or_default();
+        let logged = LogRow { deleted: row.is_none(), previous, previous_is_blob, key };
         self.pending.put(Table::LOG, Bytes::copy_from_slice(&log_key(revision)), logged.encode());
         match row {
             Some(row) => self.pending.put(Table::CURRENT, key.clone(), row),
             None => self.pending.delete(Table::CURRENT, key.clone()),
         }
-        Ok(is_held)
+        Ok(in_event)
     }
 }

@@ -1,6 +1,6 @@
-//! Whether a caller may do what it asks for.
+//! Authorization checks for requests.
 
-use super::rights::{Rights, RightsCache};
+use super::permissions::{Permissions, RightsCache};
 use super::rows::AuthState;
 use crate::read::Reader;
 use crate::table::View;
@@ -13,80 +13,82 @@ use tricorn_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 use tricorn_proto::peer::command::Op;
 use tricorn_proto::peer::{AuthCommand, Caller, auth_command};
 
-/// What one caller may do, as of one moment.
+/// One caller's permissions at one point in time.
 #[derive(Debug, Clone)]
 pub struct Access {
-    /// None: everything, because the cluster itself is asking, or because authentication is off.
-    who: Option<Who>,
+    /// `None` allows everything: the request is internal, or authentication is off.
+    principal: Option<Principal>,
 }
 
 #[derive(Debug, Clone)]
-struct Who {
+struct Principal {
     caller: Caller,
-    /// The auth revision now.
+    /// The current auth revision.
     revision: u64,
-    /// None: there is no such user.
-    rights: Option<Arc<Rights>>,
+    /// `None` if the user does not exist.
+    permissions: Option<Arc<Permissions>>,
 }
 
 impl Access {
-    /// What the cluster itself may do, and everybody while authentication is off.
+    /// Allows everything. For internal requests, and for all callers while authentication is off.
     #[must_use]
     pub fn unlimited() -> Self {
-        Self { who: None }
+        Self { principal: None }
     }
 
-    /// What `caller` may do to what is in `view`, whose auth state is `state`.
+    /// The access of `caller` to `view`, whose auth state is `state`.
     pub fn of(caller: Option<&Caller>, state: AuthState, view: &dyn View, cache: &mut RightsCache) -> Result<Self> {
         let Some(caller) = caller.filter(|_| state.enabled) else { return Ok(Self::unlimited()) };
-        let rights = if caller.user.is_empty() { None } else { cache.get(view, state.revision, &caller.user)? };
-        Ok(Self { who: Some(Who { caller: caller.clone(), revision: state.revision, rights }) })
+        let permissions = if caller.user.is_empty() { None } else { cache.get(view, state.revision, &caller.user)? };
+        Ok(Self { principal: Some(Principal { caller: caller.clone(), revision: state.revision, permissions }) })
     }
 
-    /// Refuses a client that has not said who it is.
+    /// Rejects an unauthenticated client.
+    // RENAME: check_authenticated
     pub fn named(&self) -> Result<()> {
-        match &self.who {
-            Some(who) if who.caller.revision == 0 => Err(Error::UserEmpty),
+        match &self.principal {
+            Some(principal) if principal.caller.revision == 0 => Err(Error::UserEmpty),
             _ => Ok(()),
         }
     }
 
-    /// Refuses everybody without the role `root`.
+    /// Rejects callers without the `root` role.
+    // RENAME: check_root
     pub fn root(&self) -> Result<()> {
-        let Some(who) = &self.who else { return Ok(()) };
-        if who.caller.user.is_empty() {
+        let Some(principal) = &self.principal else { return Ok(()) };
+        if principal.caller.user.is_empty() {
             return Err(Error::UserEmpty);
         }
-        match &who.rights {
+        match &principal.permissions {
             None => Err(Error::UserNotFound),
-            Some(rights) if rights.is_root() => Ok(()),
+            Some(permissions) if permissions.is_root() => Ok(()),
             Some(_) => Err(Error::PermissionDenied),
         }
     }
 
-    fn keys(&self, may: impl FnOnce(&Rights) -> bool) -> Result<()> {
-        let Some(who) = &self.who else { return Ok(()) };
+    fn keys(&self, is_allowed: impl FnOnce(&Permissions) -> bool) -> Result<()> {
+        let Some(principal) = &self.principal else { return Ok(()) };
         self.named()?;
-        if who.caller.revision < who.revision {
+        if principal.caller.revision < principal.revision {
             return Err(Error::AuthOldRevision);
         }
-        match &who.rights {
-            Some(rights) if may(rights) => Ok(()),
+        match &principal.permissions {
+            Some(permissions) if is_allowed(permissions) => Ok(()),
             _ => Err(Error::PermissionDenied),
         }
     }
 
-    /// Refuses unless the whole range may be read.
+    /// Requires read permission on the whole range.
     pub fn read(&self, key: &[u8], range_end: &[u8]) -> Result<()> {
-        self.keys(|rights| rights.may_read(key, range_end))
+        self.keys(|permissions| permissions.may_read(key, range_end))
     }
 
-    /// Refuses unless the whole range may be written.
+    /// Requires write permission on the whole range.
     pub fn write(&self, key: &[u8], range_end: &[u8]) -> Result<()> {
-        self.keys(|rights| rights.may_write(key, range_end))
+        self.keys(|permissions| permissions.may_write(key, range_end))
     }
 
-    /// Adds its lease to those that have to be looked at: whoever may end the lease may delete the key, and the other way round.
+    /// Checks a put and adds its lease to `leases` for a later check. Attaching a key requires the same permission as revoking the lease.
     fn put(&self, put: &PutRequest, leases: &mut BTreeSet<i64>) -> Result<()> {
         self.write(&put.key, &[])?;
         if put.lease != 0 {
@@ -95,9 +97,9 @@ impl Access {
         if put.prev_kv { self.read(&put.key, &[]) } else { Ok(()) }
     }
 
-    /// Looks at each lease that `check` comes across, once: a transaction may have thousands of puts, and a lease any number of keys.
+    /// Checks each lease that `check` collects, only once: a transaction can have thousands of puts, and a lease any number of keys.
     fn with_leases(&self, reader: &Reader<'_>, check: impl FnOnce(&mut BTreeSet<i64>) -> Result<()>) -> Result<()> {
-        if self.who.is_none() {
+        if self.principal.is_none() {
             return Ok(());
         }
         let mut leases = BTreeSet::new();
@@ -110,7 +112,7 @@ impl Access {
         if delete.prev_kv { self.read(&delete.key, &delete.range_end) } else { Ok(()) }
     }
 
-    /// Refuses unless every comparison and every operation, of all branches and all nested transactions, is allowed.
+    /// Requires permission for every comparison and operation, in all branches and nested transactions.
     pub fn txn(&self, reader: &Reader<'_>, txn: &TxnRequest) -> Result<()> {
         self.with_leases(reader, |leases| self.branches(txn, leases))
     }
@@ -128,41 +130,43 @@ impl Access {
         })
     }
 
-    /// Refuses unless every key that hangs on the lease may be written.
+    /// Requires write permission on every key attached to the lease.
     pub fn write_lease(&self, reader: &Reader<'_>, id: i64) -> Result<()> {
         self.lease(reader, id, |key| self.write(key, &[]))
     }
 
-    /// Refuses unless every key that hangs on the lease may be read.
+    /// Requires read permission on every key attached to the lease.
     pub fn read_lease(&self, reader: &Reader<'_>, id: i64) -> Result<()> {
         self.lease(reader, id, |key| self.read(key, &[]))
     }
 
-    fn lease(&self, reader: &Reader<'_>, id: i64, may: impl Fn(&[u8]) -> Result<()>) -> Result<()> {
+    fn lease(&self, reader: &Reader<'_>, id: i64, is_allowed: impl Fn(&[u8]) -> Result<()>) -> Result<()> {
         self.named()?;
         if self.root().is_ok() {
             return Ok(());
         }
-        reader.each_lease_key(id, &mut |key| may(key))
+        reader.each_lease_key(id, &mut |key| is_allowed(key))
     }
 
-    /// Refuses to show a user to anybody but itself and `root`.
+    /// A user may be read only by itself and by `root`.
+    // RENAME: check_get_user
     pub fn see_user(&self, name: &str) -> Result<()> {
-        match &self.who {
-            Some(who) if who.caller.user == name => Ok(()),
+        match &self.principal {
+            Some(principal) if principal.caller.user == name => Ok(()),
             _ => self.root(),
         }
     }
 
-    /// Refuses to show a role to anybody but its holders and `root`.
+    /// A role may be read only by its users and by `root`.
+    // RENAME: check_get_role
     pub fn see_role(&self, role: &str) -> Result<()> {
-        let rights = self.who.as_ref().and_then(|who| who.rights.as_ref());
-        if rights.is_some_and(|rights| rights.has_role(role)) { Ok(()) } else { self.root() }
+        let permissions = self.principal.as_ref().and_then(|principal| principal.permissions.as_ref());
+        if permissions.is_some_and(|permissions| permissions.has_role(role)) { Ok(()) } else { self.root() }
     }
 
-    /// Refuses a command that the caller may not give.
+    /// Requires permission for a replicated command.
     pub fn command(&self, reader: &Reader<'_>, op: Option<&Op>) -> Result<()> {
-        if self.who.is_none() {
+        if self.principal.is_none() {
             return Ok(());
         }
         match op {
@@ -172,7 +176,7 @@ impl Access {
             Some(Op::LeaseGrant(_) | Op::Group(_)) | None => self.named(),
             Some(Op::LeaseRevoke(request)) => self.write_lease(reader, request.id),
             Some(Op::Alarm(request)) if request.action() == AlarmAction::Get => self.named(),
-            // Who logs in is not known before; the password has been looked at.
+            // A client that logs in is not authenticated yet. Its password was verified before the command was proposed.
             Some(Op::Auth(AuthCommand { op: Some(auth_command::Op::IssueToken(_)) })) => Ok(()),
             Some(Op::Alarm(_) | Op::Auth(_) | Op::Bump(_) | Op::Compact(_) | Op::LeaseCheckpoint(_) | Op::Quota(_)) => self.root(),
         }

@@ -1,4 +1,4 @@
-//! Changes of users and roles, and tokens. Every refusal comes before the first row is written.
+//! Applies commands that change users and roles or issue tokens. Every command is validated before it writes its first row.
 
 use super::rows::{AuthState, ROOT, get, put, remove};
 use crate::pending::Pending;
@@ -15,23 +15,23 @@ use tricorn_proto::etcdserverpb::{
 use tricorn_proto::peer::auth_command::Op;
 use tricorn_proto::peer::{AuthCommand, IssueToken};
 
-/// A change of the set of tokens, for those who keep their time.
+/// A change to the set of valid tokens. The store tracks them and their expiry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TokenChange {
-    /// Whoever shows this token is this user.
+    /// A new token.
     Issued {
-        /// What is shown.
+        /// The token that the client presents.
         token: String,
-        /// Who shows it.
+        /// The user that it authenticates.
         user: String,
     },
-    /// The user's tokens are good no more.
+    /// All tokens of this user are revoked.
     Revoked(String),
-    /// No token is good any more.
+    /// All tokens are revoked.
     Cleared,
 }
 
-/// Runs one command of the log entry `index`; the token, where one was asked for.
+/// Applies one command of the log entry at `index`. Returns the issued token, or an empty string.
 pub(crate) fn run(
     pending: &mut Pending<'_>,
     state: &mut AuthState,
@@ -83,13 +83,13 @@ fn issue(pending: &Pending<'_>, state: AuthState, request: &IssueToken, index: u
     if user.options.is_some_and(|options| options.no_password) {
         return Err(Error::AuthFailed);
     }
-    // The number tells a member that lags behind how far it must come before it can know the token.
+    // The index tells a lagging member how far it must apply before it can know the token.
     let token = format!("{}.{index}", request.secret);
     tokens.push(TokenChange::Issued { token: token.clone(), user: request.user.clone() });
     Ok(token)
 }
 
-/// Changes users or roles; whether anything is different now.
+/// Changes users or roles. Returns whether the auth revision must be incremented.
 fn change(pending: &mut Pending<'_>, enabled: bool, op: &Op, tokens: &mut Vec<TokenChange>) -> Result<bool> {
     match op {
         Op::UserAdd(request) => user_add(pending, request)?,
@@ -112,8 +112,8 @@ fn change(pending: &mut Pending<'_>, enabled: bool, op: &Op, tokens: &mut Vec<To
     Ok(true)
 }
 
-/// The hash, out of the form in which it travels. etcd's answer to another form is this one.
-fn hash(encoded: &str) -> Result<Bytes> {
+/// Decodes a base64 password hash. The error for invalid input is the one that etcd returns.
+fn decode_hash(encoded: &str) -> Result<Bytes> {
     STANDARD.decode(encoded).map(Bytes::from).map_err(|_| Error::NoPasswordUser)
 }
 
@@ -125,7 +125,7 @@ fn user_add(pending: &mut Pending<'_>, request: &AuthUserAddRequest) -> Result<(
         return Err(Error::UserExists);
     }
     let options = request.options.unwrap_or_default();
-    let password = if options.no_password { Bytes::new() } else { hash(&request.hashed_password)? };
+    let password = if options.no_password { Bytes::new() } else { decode_hash(&request.hashed_password)? };
     put(pending, &User { name: request.name.clone().into(), password, roles: Vec::new(), options: Some(options) });
     Ok(())
 }
@@ -141,8 +141,8 @@ fn user_delete(pending: &mut Pending<'_>, enabled: bool, request: &AuthUserDelet
 
 fn user_change_password(pending: &mut Pending<'_>, request: &AuthUserChangePasswordRequest) -> Result<()> {
     let mut user = get::<User>(pending, &request.name)?.ok_or(Error::UserNotFound)?;
-    let has_none = user.options.is_some_and(|options| options.no_password);
-    user.password = if has_none { Bytes::new() } else { hash(&request.hashed_password)? };
+    let no_password = user.options.is_some_and(|options| options.no_password);
+    user.password = if no_password { Bytes::new() } else { decode_hash(&request.hashed_password)? };
     put(pending, &user);
     Ok(())
 }
@@ -152,8 +152,8 @@ fn user_grant_role(pending: &mut Pending<'_>, request: &AuthUserGrantRoleRequest
     if request.role != ROOT {
         get::<Role>(pending, &request.role)?.ok_or(Error::RoleNotFound)?;
     }
-    let Err(place) = user.roles.binary_search(&request.role) else { return Ok(false) };
-    user.roles.insert(place, request.role.clone());
+    let Err(at) = user.roles.binary_search(&request.role) else { return Ok(false) };
+    user.roles.insert(at, request.role.clone());
     put(pending, &user);
     Ok(true)
 }
@@ -163,8 +163,8 @@ fn user_revoke_role(pending: &mut Pending<'_>, enabled: bool, request: &AuthUser
         return Err(Error::InvalidAuthManagement);
     }
     let mut user = get::<User>(pending, &request.name)?.ok_or(Error::UserNotFound)?;
-    let place = user.roles.binary_search(&request.role).map_err(|_| Error::RoleNotGranted)?;
-    user.roles.remove(place);
+    let at = user.roles.binary_search(&request.role).map_err(|_| Error::RoleNotGranted)?;
+    user.roles.remove(at);
     put(pending, &user);
     Ok(())
 }
@@ -187,16 +187,17 @@ fn role_delete(pending: &mut Pending<'_>, enabled: bool, request: &AuthRoleDelet
     get::<Role>(pending, &request.role)?.ok_or(Error::RoleNotFound)?;
     remove::<Role>(pending, &request.role);
     for mut user in super::rows::all::<User>(pending)? {
-        if let Ok(place) = user.roles.binary_search(&request.role) {
-            user.roles.remove(place);
+        if let Ok(at) = user.roles.binary_search(&request.role) {
+            user.roles.remove(at);
             put(pending, &user);
         }
     }
     Ok(())
 }
 
-/// Whether a permission is for any key at all. No other is granted.
+/// Whether a permission covers at least one key. Others cannot be granted.
 #[must_use]
+// RENAME: is_valid_permission
 pub fn names_keys(permission: &Permission) -> bool {
     !permission.key.is_empty() && !Span::new(&permission.key, &permission.range_end).is_empty()
 }
@@ -211,8 +212,8 @@ fn role_grant_permission(pending: &mut Pending<'_>, request: &AuthRoleGrantPermi
     match role.key_permission.iter_mut().find(same) {
         Some(have) => have.perm_type = wanted.perm_type,
         None => {
-            let place = role.key_permission.partition_point(|have| have.key <= wanted.key);
-            role.key_permission.insert(place, wanted.clone());
+            let at = role.key_permission.partition_point(|have| have.key <= wanted.key);
+            role.key_permission.insert(at, wanted.clone());
         }
     }
     put(pending, &role);

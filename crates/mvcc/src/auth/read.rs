@@ -1,4 +1,4 @@
-//! Questions about users and roles.
+//! Read-only auth requests: status, users and roles.
 
 use super::rows::{AuthState, ROOT, all, get};
 use crate::read::{Reader, header};
@@ -20,13 +20,13 @@ impl Reader<'_> {
         AuthState::read(self.view)
     }
 
-    /// The same as an answer to a client.
+    /// etcd's AuthStatus.
     pub fn auth_status(&self) -> Result<AuthStatusResponse> {
         let AuthState { enabled, revision } = self.auth_state()?;
         Ok(AuthStatusResponse { header: header(self.revision), enabled, auth_revision: revision })
     }
 
-    /// The hash of a user's password, to hold a password against, and the auth revision at which it is good.
+    /// A user's password hash, and the auth revision at which it was read.
     pub fn password_hash(&self, name: &str) -> Result<(Bytes, u64)> {
         let state = self.auth_state()?;
         if !state.enabled {
@@ -39,7 +39,7 @@ impl Reader<'_> {
         Ok((user.password, state.revision))
     }
 
-    /// All users and all roles as they are kept, password hashes included.
+    /// All users and roles as stored, including password hashes.
     pub fn users_and_roles(&self) -> Result<(Vec<User>, Vec<Role>)> {
         Ok((all(self.view)?, all(self.view)?))
     }

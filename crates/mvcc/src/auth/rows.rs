@@ -1,4 +1,4 @@
-//! How users and roles are kept: one row each, in etcd's own messages, and one row that says whether they count.
+//! Storage of auth data: one row per user and role, in etcd's protobuf messages, and one row for the [`AuthState`].
 
 use crate::pending::Pending;
 use crate::table::{Table, View};
@@ -7,19 +7,19 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use tricorn_proto::authpb::{Role, User};
 
-/// The user who must exist, and the role that may do everything.
+/// The name of the mandatory admin user, and of the role that may do everything.
 pub(super) const ROOT: &str = "root";
 
 const STATE: &[u8] = b"state";
 const USER: u8 = b'u';
 const ROLE: u8 = b'r';
 
-/// Whether authentication is on, and how often users, roles or that have changed.
+/// Whether authentication is enabled, and the auth revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AuthState {
-    /// Users and roles count.
+    /// Whether permissions are enforced.
     pub enabled: bool,
-    /// Grows with every change; whoever was known at an older one must be looked at again.
+    /// Increases with every change. A caller authenticated at an older revision must be authenticated again.
     pub revision: u64,
 }
 
@@ -30,7 +30,7 @@ impl Default for AuthState {
 }
 
 impl AuthState {
-    /// The state that left `view` behind.
+    /// Reads the state from `view`.
     pub fn read(view: &dyn View) -> Result<Self> {
         let Some(row) = view.get(Table::AUTH, STATE)? else { return Ok(Self::default()) };
         let damaged = || Error::State("damaged auth row".into());
@@ -47,25 +47,25 @@ impl AuthState {
     }
 }
 
-/// A message that has a row of its own.
-pub(crate) trait Kept: Message + Default {
+/// A user or role, stored in its own row.
+pub(crate) trait AuthRow: Message + Default {
     const KIND: u8;
-    const WHAT: &'static str;
+    const KIND_NAME: &'static str;
     fn name(&self) -> &[u8];
 }
 
-impl Kept for User {
+impl AuthRow for User {
     const KIND: u8 = USER;
-    const WHAT: &'static str = "user";
+    const KIND_NAME: &'static str = "user";
 
     fn name(&self) -> &[u8] {
         &self.name
     }
 }
 
-impl Kept for Role {
+impl AuthRow for Role {
     const KIND: u8 = ROLE;
-    const WHAT: &'static str = "role";
+    const KIND_NAME: &'static str = "role";
 
     fn name(&self) -> &[u8] {
         &self.name
@@ -79,17 +79,17 @@ fn key(kind: u8, name: &[u8]) -> Bytes {
     key.freeze()
 }
 
-fn decode<T: Kept>(row: &[u8]) -> Result<T> {
-    T::decode(row).map_err(|error| Error::State(format!("{} row: {error}", T::WHAT)))
+fn decode<T: AuthRow>(row: &[u8]) -> Result<T> {
+    T::decode(row).map_err(|error| Error::State(format!("{} row: {error}", T::KIND_NAME)))
 }
 
 /// One user or role.
-pub(super) fn get<T: Kept>(view: &dyn View, name: &str) -> Result<Option<T>> {
+pub(super) fn get<T: AuthRow>(view: &dyn View, name: &str) -> Result<Option<T>> {
     view.get(Table::AUTH, &key(T::KIND, name.as_bytes()))?.map(|row| decode(&row)).transpose()
 }
 
 /// All users or all roles, by name.
-pub(super) fn all<T: Kept>(view: &dyn View) -> Result<Vec<T>> {
+pub(super) fn all<T: AuthRow>(view: &dyn View) -> Result<Vec<T>> {
     let mut found = Vec::new();
     let mut cursor = view.scan(Table::AUTH, &[T::KIND], Some(&[T::KIND + 1]))?;
     while let Some((_, row)) = cursor.row() {
@@ -99,10 +99,10 @@ pub(super) fn all<T: Kept>(view: &dyn View) -> Result<Vec<T>> {
     Ok(found)
 }
 
-pub(crate) fn put<T: Kept>(pending: &mut Pending<'_>, item: &T) {
+pub(crate) fn put<T: AuthRow>(pending: &mut Pending<'_>, item: &T) {
     pending.put(Table::AUTH, key(T::KIND, item.name()), item.encode_to_vec().into());
 }
 
-pub(super) fn remove<T: Kept>(pending: &mut Pending<'_>, name: &str) {
+pub(super) fn remove<T: AuthRow>(pending: &mut Pending<'_>, name: &str) {
     pending.delete(Table::AUTH, key(T::KIND, name.as_bytes()));
 }

@@ -1,8 +1,8 @@
-//! Revisions, transactions, leases and rights by their rules.
+//! Tests of the state machine through its public API: revisions, transactions, leases and permissions.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod auth;
+mod malformed;
 mod model;
-mod robust;
 mod rows;
 mod semantics;

@@ -1,6 +1,6 @@
-//! The machine against a naive model that keeps every revision of every key.
+//! Compares the state machine with a naive model that keeps every revision of every key.
 
-use crate::rows::{Host, Rows, database, delete, op, parts, put, range, txn};
+use crate::rows::{Rows, TestStore, delete, export, op, parts, put, range, txn};
 use bytes::Bytes;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -56,7 +56,7 @@ fn model_delete(keys: &mut Snapshot, start: &str, end: &str) -> bool {
 }
 
 #[derive(Debug, Clone)]
-enum Step {
+enum Action {
     Put(String, String),
     Delete(String, String),
     Both(String, String, String),
@@ -68,44 +68,44 @@ fn key() -> impl Strategy<Value = String> {
     "[a-d]{1,2}"
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn action() -> impl Strategy<Value = Action> {
     prop_oneof![
-        5 => (key(), "[a-z]{0,3}").prop_map(|(key, value)| Step::Put(key, value)),
-        2 => (key(), key()).prop_map(|(start, end)| Step::Delete(start, end)),
-        2 => (key(), key(), key()).prop_map(|(put, start, end)| Step::Both(put, start, end)),
-        1 => any::<u8>().prop_map(Step::Compact),
-        1 => (1_usize..9).prop_map(Step::Sweep),
+        5 => (key(), "[a-z]{0,3}").prop_map(|(key, value)| Action::Put(key, value)),
+        2 => (key(), key()).prop_map(|(start, end)| Action::Delete(start, end)),
+        2 => (key(), key(), key()).prop_map(|(put, start, end)| Action::Both(put, start, end)),
+        1 => any::<u8>().prop_map(Action::Compact),
+        1 => (1_usize..9).prop_map(Action::Sweep),
     ]
 }
 
-fn run(host: &mut Host, model: &mut Model, step: &Step) {
-    match step {
-        Step::Put(key, value) => {
-            host.put(key, value).answer.unwrap();
+fn run(store: &mut TestStore, model: &mut Model, action: &Action) {
+    match action {
+        Action::Put(key, value) => {
+            store.put(key, value).answer.unwrap();
             model.write(|keys, revision| {
                 model_put(keys, revision, key, value);
                 true
             });
         }
-        Step::Delete(start, end) => {
-            host.delete(start, end).answer.unwrap();
+        Action::Delete(start, end) => {
+            store.delete(start, end).answer.unwrap();
             model.write(|keys, _| model_delete(keys, start, end));
         }
-        Step::Both(key, start, end) => {
+        Action::Both(key, start, end) => {
             if key >= start && key < end {
                 return;
             }
             let ops = vec![op(Request::RequestDeleteRange(delete(start, end))), op(Request::RequestPut(put(key, "t")))];
-            host.txn(txn(vec![], ops, vec![])).unwrap();
+            store.txn(txn(vec![], ops, vec![])).unwrap();
             model.write(|keys, revision| {
                 model_delete(keys, start, end);
                 model_put(keys, revision, key, "t");
                 true
             });
         }
-        Step::Compact(share) => {
+        Action::Compact(share) => {
             let revision = 1 + (model.revision() - 1) * i64::from(*share) / 255;
-            let result = host.apply(Op::Compact(CompactionRequest { revision, physical: false })).answer;
+            let result = store.apply(Op::Compact(CompactionRequest { revision, physical: false })).answer;
             if revision > model.compacted {
                 result.unwrap();
                 model.compacted = revision;
@@ -113,17 +113,17 @@ fn run(host: &mut Host, model: &mut Model, step: &Step) {
                 assert_eq!(result.unwrap_err(), Error::Compacted);
             }
         }
-        Step::Sweep(rows) => {
-            host.sweep(*rows);
+        Action::Sweep(rows) => {
+            store.sweep(*rows);
         }
     }
 }
 
-fn compare(host: &Host, model: &Model) {
-    assert_eq!(host.machine.revision(), model.revision());
+fn compare(store: &TestStore, model: &Model) {
+    assert_eq!(store.machine.revision(), model.revision());
     for revision in 1..=model.revision() {
         let request = RangeRequest { revision, ..range("a", "\0") };
-        let found = host.reader().range(&request);
+        let found = store.reader().range(&request);
         if revision < model.compacted {
             assert_eq!(found.unwrap_err(), Error::Compacted);
             continue;
@@ -137,31 +137,31 @@ fn compare(host: &Host, model: &Model) {
             .collect();
         assert_eq!(&found, model.at(revision), "at {revision}");
         for key in ["a", "b", "cd"] {
-            let one = host.reader().range(&RangeRequest { revision, ..range(key, "") }).unwrap();
+            let one = store.reader().range(&RangeRequest { revision, ..range(key, "") }).unwrap();
             assert_eq!(one.count == 1, model.at(revision).contains_key(key), "{key} at {revision}");
         }
     }
-    replay(host, model);
-    by_keys(host, model);
+    replay(store, model);
+    by_keys(store, model);
 }
 
-/// What is found by the keys is what the log has.
-fn by_keys(host: &Host, model: &Model) {
+/// History read by key equals history read from the log.
+fn by_keys(store: &TestStore, model: &Model) {
     let spans = [Span::One(b"a"), Span::One(b"cd"), Span::Until(b"ab", b"c"), Span::Until(b"c", b"b"), Span::From(b"b")];
     for (from, span) in (1..=model.revision() + 1).zip(spans.into_iter().cycle()) {
-        let found = host.reader().history_of_few(from, span, HistoryLimits::default(), usize::MAX).unwrap();
-        let logged = (from > model.compacted).then(|| host.reader().history(from, span, HistoryLimits::default()).unwrap());
+        let found = store.reader().history_of_few(from, span, HistoryLimits::default(), usize::MAX).unwrap();
+        let logged = (from > model.compacted).then(|| store.reader().history(from, span, HistoryLimits::default()).unwrap());
         assert_eq!(found.map(|all| (all.revisions, all.next)), logged.map(|all| (all.revisions, all.next)), "{span:?} from {from}");
     }
 }
 
 /// History, read in small pieces, leads from the first readable revision to the present.
-fn replay(host: &Host, model: &Model) {
+fn replay(store: &TestStore, model: &Model) {
     let start = model.compacted.max(1);
     let mut keys = model.at(start).clone();
     let mut next = start + 1;
     while next <= model.revision() {
-        let history = host.reader().history(next, Span::From(b"\0"), HistoryLimits { rows: 2, bytes: 1000, previous: true }).unwrap();
+        let history = store.reader().history(next, Span::From(b"\0"), HistoryLimits { rows: 2, bytes: 1000, previous: true }).unwrap();
         assert!(history.next > next, "it goes on");
         for (revision, events) in &history.revisions {
             for event in events {
@@ -181,7 +181,7 @@ fn replay(host: &Host, model: &Model) {
     }
 }
 
-/// Enough for rows that come in no order to be many.
+/// Enough keys for unordered writes to turn the write buffer into a tree.
 const KEYS: u8 = 100;
 
 /// A change of a row with a short key, in one of two tables.
@@ -208,7 +208,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn rows_are_seen_before_they_are_stored(
+    fn pending_writes_are_visible_before_they_are_stored(
         stored in prop::collection::vec(change(), 0..100),
         written in prop::collection::vec(change(), 0..250),
         start in 0..=KEYS,
@@ -237,24 +237,24 @@ proptest! {
     }
 
     #[test]
-    fn commands_see_what_those_before_them_have_not_stored_yet(steps in prop::collection::vec(step(), 1..40)) {
-        let mut alone = Host::new();
+    fn commands_in_one_batch_see_earlier_writes(steps in prop::collection::vec(action(), 1..40)) {
+        let mut alone = TestStore::new();
         let mut rows = Rows::default();
         let mut machine = Machine::load(&rows).unwrap();
         let mut pending = Pending::new(&rows);
-        for step in steps {
-            let asked = match step {
-                Step::Put(key, value) => Op::Put(put(&key, &value)),
-                Step::Delete(start, end) => Op::DeleteRange(delete(&start, &end)),
-                Step::Both(key, start, end) => {
+        for action in steps {
+            let asked = match action {
+                Action::Put(key, value) => Op::Put(put(&key, &value)),
+                Action::Delete(start, end) => Op::DeleteRange(delete(&start, &end)),
+                Action::Both(key, start, end) => {
                     let ops = vec![op(Request::RequestDeleteRange(delete(&start, &end))), op(Request::RequestPut(put(&key, "t")))];
                     Op::Txn(txn(vec![], ops, vec![]))
                 }
-                Step::Compact(share) => {
+                Action::Compact(share) => {
                     let revision = 1 + (machine.revision() - 1) * i64::from(share) / 255;
                     Op::Compact(CompactionRequest { revision, physical: false })
                 }
-                Step::Sweep(rows) => {
+                Action::Sweep(rows) => {
                     prop_assert_eq!(pending.sweep(rows).unwrap(), alone.sweep(rows));
                     continue;
                 }
@@ -267,48 +267,48 @@ proptest! {
             prop_assert_eq!((reader.revision(), reader.compacted()), (alone.machine.revision(), alone.machine.compacted()));
             prop_assert_eq!(reader.hash_everything().unwrap(), alone.reader().hash_everything().unwrap());
         }
-        prop_assert_eq!(database(&Reader::open(&pending).unwrap()), database(&alone.reader()));
+        prop_assert_eq!(export(&Reader::open(&pending).unwrap()), export(&alone.reader()));
         let changes = parts(pending).concat();
         rows.take(changes);
         prop_assert!(rows == alone.rows);
     }
 
     #[test]
-    fn the_machine_is_the_model(
-        steps in prop::collection::vec((step(), 0..5_usize), 1..60),
-        held in prop_oneof![Just(0), Just(usize::MAX)],
+    fn machine_matches_the_model(
+        steps in prop::collection::vec((action(), 0..5_usize), 1..60),
+        memory_limit in prop_oneof![Just(0), Just(usize::MAX)],
     ) {
-        let mut host = Host { held, ..Host::new() };
+        let mut store = TestStore { memory_limit, ..TestStore::new() };
         let mut model = Model::new();
-        for (step, apart) in &steps {
-            // As if builds took turns that keep other values apart, or none.
-            host.apart = Some(*apart);
-            run(&mut host, &mut model, step);
+        for (action, blob_threshold) in &steps {
+            // As if versions with different blob thresholds had written in turn.
+            store.blob_threshold = Some(*blob_threshold);
+            run(&mut store, &mut model, action);
         }
-        compare(&host, &model);
-        let hash = host.reader().hash(0).unwrap();
+        compare(&store, &model);
+        let hash = store.reader().hash(0).unwrap();
         let mut done = false;
         while !done {
-            done = host.sweep(3);
-            let reader = host.reader().holding(200);
+            done = store.sweep(3);
+            let reader = store.reader().holding(200);
             prop_assert_eq!(reader.hash(0).unwrap(), hash);
-            prop_assert_eq!(database(&reader).len(), host.rows.count(Table::CURRENT) + host.rows.count(Table::OLD));
+            prop_assert_eq!(export(&reader).len(), store.rows.count(Table::CURRENT) + store.rows.count(Table::OLD));
         }
-        compare(&host, &model);
+        compare(&store, &model);
     }
 
     #[test]
-    fn values_that_lie_apart_change_no_checksum_and_go_with_their_records(steps in prop::collection::vec(step(), 1..60), recalls: bool) {
-        let mut hosts = [Host::new(), Host { apart: Some(0), recalls, ..Host::new() }];
-        for host in &mut hosts {
+    fn blobs_do_not_change_hashes_and_are_purged_with_their_records(steps in prop::collection::vec(action(), 1..60), blob_prev_kv: bool) {
+        let mut hosts = [TestStore::new(), TestStore { blob_threshold: Some(0), blob_prev_kv, ..TestStore::new() }];
+        for store in &mut hosts {
             let mut model = Model::new();
-            steps.iter().for_each(|step| run(host, &mut model, step));
+            steps.iter().for_each(|action| run(store, &mut model, action));
         }
-        let [beside, apart] = &hosts;
-        prop_assert_eq!(apart.reader().hash(0).unwrap(), beside.reader().hash(0).unwrap());
-        let all = database(&apart.reader());
-        prop_assert_eq!(&all, &database(&beside.reader()));
+        let [inline, blobs] = &hosts;
+        prop_assert_eq!(blobs.reader().hash(0).unwrap(), inline.reader().hash(0).unwrap());
+        let all = export(&blobs.reader());
+        prop_assert_eq!(&all, &export(&inline.reader()));
         let puts = all.iter().filter(|(revision, _)| revision.len() == 17).count();
-        prop_assert_eq!([beside, apart].map(|host| host.rows.count(Table::VALUE)), [0, puts]);
+        prop_assert_eq!([inline, blobs].map(|store| store.rows.count(Table::VALUE)), [0, puts]);
     }
 }

@@ -1,6 +1,6 @@
-//! What etcd does, case by case.
+//! etcd's semantics, case by case.
 
-use crate::rows::{Host, Rows, bytes, database, delete, op, parts, put, range, txn};
+use crate::rows::{Rows, TestStore, bytes, delete, export, op, parts, put, range, txn};
 use bytes::Bytes;
 use prost::Message;
 use std::cell::RefCell;
@@ -31,31 +31,31 @@ fn compare(key: &str, result: CompareResult, target: CompareTarget, union: Targe
 }
 
 #[test]
-fn a_key_counts_its_lives_and_versions() {
-    let mut host = Host::new();
-    host.put("a", "1");
-    host.put("a", "2");
-    host.delete("a", "");
-    let applied = host.put("a", "3");
+fn recreated_key_restarts_create_revision_and_version() {
+    let mut store = TestStore::new();
+    store.put("a", "1");
+    store.put("a", "2");
+    store.delete("a", "");
+    let applied = store.put("a", "3");
     assert_eq!(applied.revision, 5);
-    let kv = host.reader().range(&range("a", "")).unwrap().kvs.remove(0);
+    let kv = store.reader().range(&range("a", "")).unwrap().kvs.remove(0);
     assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (5, 5, 1));
-    let old = host.reader().range(&RangeRequest { revision: 3, ..range("a", "") }).unwrap().kvs.remove(0);
+    let old = store.reader().range(&RangeRequest { revision: 3, ..range("a", "") }).unwrap().kvs.remove(0);
     assert_eq!((old.create_revision, old.mod_revision, old.version, old.value.as_ref()), (2, 3, 2, b"2".as_ref()));
-    assert!(host.range("a", "", 4).unwrap().is_empty());
-    assert!(host.range("a", "", 1).unwrap().is_empty());
-    assert_eq!(host.range("a", "", 6), Err(Error::FutureRevision));
+    assert!(store.range("a", "", 4).unwrap().is_empty());
+    assert!(store.range("a", "", 1).unwrap().is_empty());
+    assert_eq!(store.range("a", "", 6), Err(Error::FutureRevision));
 }
 
 #[test]
 fn ranges_limit_sort_filter_and_count() {
-    let mut host = Host::new();
+    let mut store = TestStore::new();
     for (key, value) in [("a", "3"), ("b", "1"), ("c", "2"), ("d", "0")] {
-        host.put(key, value);
+        store.put(key, value);
     }
-    host.put("b", "1");
+    store.put("b", "1");
     let keys = |request: RangeRequest| {
-        let response = host.reader().range(&request).unwrap();
+        let response = store.reader().range(&request).unwrap();
         let keys: String = response.kvs.iter().map(|kv| String::from_utf8(kv.key.to_vec()).unwrap()).collect();
         (keys, response.more, response.count)
     };
@@ -75,15 +75,15 @@ fn ranges_limit_sort_filter_and_count() {
     assert_eq!(keys(RangeRequest { min_mod_revision: 4, max_mod_revision: 5, ..all() }), ("cd".into(), false, 4));
     assert_eq!(keys(RangeRequest { max_create_revision: 3, ..all() }).0, "ab");
     assert_eq!(keys(RangeRequest { min_create_revision: 4, ..all() }).0, "cd");
-    let only = host.reader().range(&RangeRequest { keys_only: true, ..all() }).unwrap();
+    let only = store.reader().range(&RangeRequest { keys_only: true, ..all() }).unwrap();
     assert!(only.kvs.iter().all(|kv| kv.value.is_empty() && kv.mod_revision > 1));
 }
 
 #[test]
-fn a_page_ends_with_its_limit_or_its_bytes_and_only_the_limit_has_the_rest_counted() {
-    let mut host = Host::new();
+fn page_ends_at_its_limit_or_bytes_and_counts_the_rest_only_at_the_limit() {
+    let mut store = TestStore::new();
     for key in ["a", "b", "c", "d"] {
-        host.put(key, &"x".repeat(1000));
+        store.put(key, &"x".repeat(1000));
     }
     for (limit, count_only, bytes, expected) in [
         (0, false, 1 << 20, (4, false, 4)),
@@ -95,26 +95,26 @@ fn a_page_ends_with_its_limit_or_its_bytes_and_only_the_limit_has_the_rest_count
         (2, false, 1500, (2, true, 4)),
         (2, true, 1500, (0, false, 4)),
     ] {
-        let page = host.reader().page(&RangeRequest { limit, count_only, ..range("a", "\0") }, bytes).unwrap();
+        let page = store.reader().page(&RangeRequest { limit, count_only, ..range("a", "\0") }, bytes).unwrap();
         assert_eq!((page.kvs.len(), page.more, page.count), expected, "{limit} {count_only} {bytes}");
     }
 }
 
 #[test]
-fn the_first_of_many_are_the_same_as_of_all() {
-    // Values of three digits and more lie apart.
-    let mut host = Host { apart: Some(3), ..Host::new() };
+fn limited_sort_is_a_prefix_of_the_full_sort() {
+    // Values of three digits or more are blobs.
+    let mut store = TestStore { blob_threshold: Some(3), ..TestStore::new() };
     for n in (0..3000_u64).chain([0, 2999]) {
-        host.put(
+        store.put(
             &format!("{n:04}"),
-            &format!("{}", (n + host.reader().revision().cast_unsigned()).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 54),
+            &format!("{}", (n + store.reader().revision().cast_unsigned()).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 54),
         );
     }
     for target in [SortTarget::Key, SortTarget::Value, SortTarget::Mod, SortTarget::Version] {
         for (order, revision) in [(SortOrder::Ascend, 0), (SortOrder::Descend, 0), (SortOrder::Descend, 3001)] {
             let sorted = |limit| {
                 let all = RangeRequest { sort_target: target.into(), sort_order: order.into(), limit, revision, ..range("0", "\0") };
-                host.reader().range(&all).unwrap()
+                store.reader().range(&all).unwrap()
             };
             let (all, some) = (sorted(0), sorted(7));
             assert_eq!((&some.kvs[..], some.more, some.count), (&all.kvs[..7], true, 3000), "{target:?} {order:?} {revision}");
@@ -123,123 +123,123 @@ fn the_first_of_many_are_the_same_as_of_all() {
 }
 
 #[test]
-fn history_is_in_order_however_little_is_held() {
-    let mut host = Host::new();
+fn export_order_does_not_depend_on_the_memory_limit() {
+    let mut store = TestStore::new();
     for n in 0..50 {
-        host.put(&format!("k{}", n * 7 % 20), &"v".repeat(n * 200));
+        store.put(&format!("k{}", n * 7 % 20), &"v".repeat(n * 200));
         if n % 5 == 0 {
-            host.delete(&format!("k{}", n % 20), "");
+            store.delete(&format!("k{}", n % 20), "");
         }
     }
-    let all = database(&host.reader());
+    let all = export(&store.reader());
     assert!(all.len() > 50);
     let sum = all.iter().flat_map(|(key, value)| [key, value]).fold(crc32c::crc32c(b"key"), |sum, part| crc32c::crc32c_append(sum, part));
     let little = [0, 100, 1000];
-    for held in little {
-        let reader = host.reader().holding(held);
-        assert!(database(&reader) == all, "{held}");
-        assert_eq!(reader.hash(0).unwrap().hash, sum, "{held}");
+    for memory_limit in little {
+        let reader = store.reader().holding(memory_limit);
+        assert!(export(&reader) == all, "{memory_limit}");
+        assert_eq!(reader.hash(0).unwrap().hash, sum, "{memory_limit}");
     }
-    // Before where a sweep stands rows are sorted, and behind it the log has them.
-    host.apply(compact(40)).answer.unwrap();
-    let hash = host.reader().hash(0).unwrap();
+    // Rows before the purge position are sorted. Later rows come from the log.
+    store.apply(compact(40)).answer.unwrap();
+    let hash = store.reader().hash(0).unwrap();
     let mut done = false;
     while !done {
-        done = host.sweep(7);
-        for held in little {
-            let reader = host.reader().holding(held);
-            let left = database(&reader);
-            assert_eq!(left.len(), host.rows.count(Table::CURRENT) + host.rows.count(Table::OLD), "{held}");
-            assert!(left.iter().all(|row| all.contains(row)), "{held}");
-            assert_eq!(reader.hash(0).unwrap(), hash, "{held}");
+        done = store.sweep(7);
+        for memory_limit in little {
+            let reader = store.reader().holding(memory_limit);
+            let left = export(&reader);
+            assert_eq!(left.len(), store.rows.count(Table::CURRENT) + store.rows.count(Table::OLD), "{memory_limit}");
+            assert!(left.iter().all(|row| all.contains(row)), "{memory_limit}");
+            assert_eq!(reader.hash(0).unwrap(), hash, "{memory_limit}");
         }
     }
-    assert!(database(&host.reader()).len() < all.len());
+    assert!(export(&store.reader()).len() < all.len());
 }
 
 #[test]
-fn a_watch_may_begin_at_the_compacted_revision_whatever_that_has_undone() {
-    let mut host = Host::new();
+fn watch_can_start_at_the_compacted_revision() {
+    let mut store = TestStore::new();
     let nested = |request| op(Request::RequestTxn(txn(vec![], vec![op(request)], vec![])));
     let ops = [Request::RequestPut(put("a", "1")), Request::RequestDeleteRange(delete("a", "")), Request::RequestPut(put("b", "1"))];
-    host.txn(txn(vec![], ops.map(nested).into(), vec![])).unwrap();
-    host.apply(compact(2)).answer.unwrap();
-    while !host.sweep(9) {}
-    let history = host.reader().history(2, Span::From(b"\0"), HistoryLimits::default()).unwrap();
-    let told = history.revisions[0].1.iter().map(|event| event.kv.clone().map(|kv| (kv.key, kv.version)));
-    assert_eq!(told.flatten().collect::<Vec<_>>(), [(bytes("a"), 0), (bytes("b"), 1)]);
+    store.txn(txn(vec![], ops.map(nested).into(), vec![])).unwrap();
+    store.apply(compact(2)).answer.unwrap();
+    while !store.sweep(9) {}
+    let history = store.reader().history(2, Span::From(b"\0"), HistoryLimits::default()).unwrap();
+    let listed = history.revisions[0].1.iter().map(|event| event.kv.clone().map(|kv| (kv.key, kv.version)));
+    assert_eq!(listed.flatten().collect::<Vec<_>>(), [(bytes("a"), 0), (bytes("b"), 1)]);
 }
 
 #[test]
-fn a_record_that_is_stored_twice_is_shown_once() {
-    let mut host = Host::new();
+fn record_stored_twice_is_exported_once() {
+    let mut store = TestStore::new();
     for key in ["a", "b", "c"] {
-        host.put(key, "1");
-        host.put(key, "2");
+        store.put(key, "1");
+        store.put(key, "2");
     }
-    host.apply(compact(5)).answer.unwrap();
-    while !host.sweep(9) {}
+    store.apply(compact(5)).answer.unwrap();
+    while !store.sweep(9) {}
     let command = Command { op: Some(Op::DeleteRange(delete("a", "d"))), ..Command::default() };
-    let mut pending = Pending::new(&host.rows).holding(0);
-    Machine::load(&host.rows).unwrap().apply(&mut pending, &command, Place { term: 1, index: 7 }).answer.unwrap();
-    let mut rows = host.rows.clone();
+    let mut pending = Pending::new(&store.rows).holding(0);
+    Machine::load(&store.rows).unwrap().apply(&mut pending, &command, Place { term: 1, index: 7 }).answer.unwrap();
+    let mut rows = store.rows.clone();
     rows.take(parts(pending).swap_remove(0));
-    assert_eq!(rows.count(Table::OLD), host.rows.count(Table::OLD) + 3);
-    for held in [0, 1000] {
-        let reader = Reader::open(&rows).unwrap().holding(held);
-        assert_eq!(database(&reader), database(&host.reader()), "{held}");
-        assert_eq!(reader.hash(0).unwrap(), host.reader().hash(0).unwrap(), "{held}");
+    assert_eq!(rows.count(Table::OLD), store.rows.count(Table::OLD) + 3);
+    for memory_limit in [0, 1000] {
+        let reader = Reader::open(&rows).unwrap().holding(memory_limit);
+        assert_eq!(export(&reader), export(&store.reader()), "{memory_limit}");
+        assert_eq!(reader.hash(0).unwrap(), store.reader().hash(0).unwrap(), "{memory_limit}");
     }
 }
 
 #[test]
-fn nothing_is_written_while_members_hold_different_data() {
-    let mut host = Host::new();
-    host.put("k", "v");
+fn corrupt_alarm_blocks_writes() {
+    let mut store = TestStore::new();
+    store.put("k", "v");
     let alarm = |action: AlarmAction| Op::Alarm(AlarmRequest { action: action.into(), member_id: 1, alarm: AlarmType::Corrupt.into() });
-    host.apply(alarm(AlarmAction::Activate)).answer.unwrap();
+    store.apply(alarm(AlarmAction::Activate)).answer.unwrap();
     let write = vec![op(Request::RequestPut(put("k", "w")))];
     for op in [Op::Put(put("k", "w")), Op::DeleteRange(delete("k", "")), Op::Txn(txn(vec![], write, vec![])), compact(2)] {
-        assert_eq!(host.apply(op).answer.unwrap_err(), Error::Corrupt);
+        assert_eq!(store.apply(op).answer.unwrap_err(), Error::Corrupt);
     }
-    assert_eq!(host.range("k", "", 0).unwrap(), [("k".to_owned(), "v".to_owned())]);
-    host.apply(alarm(AlarmAction::Deactivate)).answer.unwrap();
-    host.apply(Op::Put(put("k", "w"))).answer.unwrap();
+    assert_eq!(store.range("k", "", 0).unwrap(), [("k".to_owned(), "v".to_owned())]);
+    store.apply(alarm(AlarmAction::Deactivate)).answer.unwrap();
+    store.apply(Op::Put(put("k", "w"))).answer.unwrap();
 }
 
 #[test]
-fn alarms_come_and_go_one_by_one_and_a_quota_takes_back_those_about_room() {
+fn alarms_are_per_member_and_a_new_quota_clears_nospace() {
     use AlarmAction::{Activate, Deactivate, Get};
     use AlarmType::{Corrupt, Nospace};
-    let mut host = Host::new();
-    let alarm = |host: &mut Host, action: AlarmAction, member_id, kind: AlarmType| {
+    let mut store = TestStore::new();
+    let alarm = |store: &mut TestStore, action: AlarmAction, member_id, kind: AlarmType| {
         let request = AlarmRequest { action: action.into(), member_id, alarm: kind.into() };
-        let Reply::Alarm(response) = host.apply(Op::Alarm(request)).answer.unwrap() else { panic!("no answer to an alarm") };
+        let Reply::Alarm(response) = store.apply(Op::Alarm(request)).answer.unwrap() else { panic!("no answer to an alarm") };
         Vec::from_iter(response.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())))
     };
     for (member, kind) in [(1, Nospace), (1, Nospace), (1, Corrupt), (2, Nospace)] {
-        assert_eq!(alarm(&mut host, Activate, member, kind), [(member, kind)]);
+        assert_eq!(alarm(&mut store, Activate, member, kind), [(member, kind)]);
     }
-    assert_eq!(alarm(&mut host, Get, 0, Nospace), [(1, Nospace), (2, Nospace)]);
-    assert_eq!(alarm(&mut host, Deactivate, 1, Nospace), [(1, Nospace)]);
-    assert_eq!(alarm(&mut host, Get, 0, AlarmType::None), [(1, Corrupt), (2, Nospace)]);
-    host.apply(Op::Quota(SetQuota { bytes: 7 })).answer.unwrap();
-    assert_eq!((alarm(&mut host, Get, 0, AlarmType::None), host.machine.quota()), (vec![(1, Corrupt)], Some(7)));
+    assert_eq!(alarm(&mut store, Get, 0, Nospace), [(1, Nospace), (2, Nospace)]);
+    assert_eq!(alarm(&mut store, Deactivate, 1, Nospace), [(1, Nospace)]);
+    assert_eq!(alarm(&mut store, Get, 0, AlarmType::None), [(1, Corrupt), (2, Nospace)]);
+    store.apply(Op::Quota(SetQuota { bytes: 7 })).answer.unwrap();
+    assert_eq!((alarm(&mut store, Get, 0, AlarmType::None), store.machine.quota()), (vec![(1, Corrupt)], Some(7)));
 }
 
 #[test]
-fn a_bump_leaves_nothing_of_the_past() {
-    let mut host = Host::new();
-    host.put("k", "v");
-    host.apply(Op::Bump(BumpRevision { by: 10 })).answer.unwrap();
-    assert_eq!((host.machine.revision(), host.range("k", "", 12).unwrap().len()), (12, 1));
-    assert_eq!((host.range("k", "", 11), host.reader().hash(11)), (Err(Error::Compacted), Err(Error::Compacted)));
+fn revision_bump_compacts_all_history() {
+    let mut store = TestStore::new();
+    store.put("k", "v");
+    store.apply(Op::Bump(BumpRevision { by: 10 })).answer.unwrap();
+    assert_eq!((store.machine.revision(), store.range("k", "", 12).unwrap().len()), (12, 1));
+    assert_eq!((store.range("k", "", 11), store.reader().hash(11)), (Err(Error::Compacted), Err(Error::Compacted)));
 }
 
-/// One that failed half way would end every member.
+/// A transaction that failed halfway would stop every member.
 #[test]
-fn a_transaction_is_refused_before_its_first_write() {
-    let mut host = Host::new();
+fn txn_is_rejected_before_its_first_write() {
+    let mut store = TestStore::new();
     for (last, error) in [
         (Request::RequestPut(PutRequest { ignore_value: true, ..put("b", "") }), Error::KeyNotFound),
         (Request::RequestPut(PutRequest { ignore_lease: true, ..put("b", "") }), Error::KeyNotFound),
@@ -247,14 +247,14 @@ fn a_transaction_is_refused_before_its_first_write() {
         (Request::RequestRange(RangeRequest { revision: 9, ..range("b", "") }), Error::FutureRevision),
     ] {
         for last in [Request::RequestTxn(txn(vec![], vec![op(last.clone())], vec![])), last] {
-            assert_eq!(host.txn(txn(vec![], vec![op(Request::RequestPut(put("a", ""))), op(last)], vec![])), Err(error.clone()));
-            assert_eq!(host.rows, Rows::default());
+            assert_eq!(store.txn(txn(vec![], vec![op(Request::RequestPut(put("a", ""))), op(last)], vec![])), Err(error.clone()));
+            assert_eq!(store.rows, Rows::default());
         }
     }
 }
 
 #[test]
-fn the_checksum_of_everything_is_of_keys_and_of_values() {
+fn full_hash_covers_keys_and_values() {
     let sums = [("a", "1"), ("a", "2"), ("b", "1")].map(|(key, value)| {
         let mut rows = Rows::default();
         rows.take(vec![Change { table: Table::AUTH, key: bytes(key), value: Some(bytes(value)) }]);
@@ -264,54 +264,54 @@ fn the_checksum_of_everything_is_of_keys_and_of_values() {
 }
 
 #[test]
-fn an_alarm_about_nothing_is_not_raised() {
-    let mut host = Host::new();
+fn alarm_of_type_none_is_not_raised() {
+    let mut store = TestStore::new();
     let request = AlarmRequest { action: AlarmAction::Activate.into(), member_id: 1, alarm: AlarmType::None.into() };
-    let Reply::Alarm(response) = host.apply(Op::Alarm(request)).answer.unwrap() else { panic!("no answer to an alarm") };
-    assert!(response.alarms.is_empty() && host.machine.alarms().is_empty());
+    let Reply::Alarm(response) = store.apply(Op::Alarm(request)).answer.unwrap() else { panic!("no answer to an alarm") };
+    assert!(response.alarms.is_empty() && store.machine.alarms().is_empty());
 }
 
 #[test]
-fn whoever_sorts_history_can_be_told_to_end() {
-    let mut host = Host::new();
+fn export_can_be_canceled() {
+    let mut store = TestStore::new();
     for n in 0..1100 {
-        host.put(&format!("{n}"), "");
+        store.put(&format!("{n}"), "");
     }
-    host.apply(compact(1101)).answer.unwrap();
-    while !host.sweep(5000) {}
-    let reader = host.reader();
-    let told = reader.lengths(&mut || Err(Error::NoSpace), &mut |_, _| panic!("nothing is shown"));
+    store.apply(compact(1101)).answer.unwrap();
+    while !store.sweep(5000) {}
+    let reader = store.reader();
+    let listed = reader.lengths(&mut || Err(Error::NoSpace), &mut |_, _| panic!("nothing is shown"));
     let shown = reader.in_order(&mut || Err(Error::NoSpace), &mut |_, _| panic!("nothing is shown"));
-    assert_eq!([told, shown], [Err(Error::NoSpace), Err(Error::NoSpace)]);
+    assert_eq!([listed, shown], [Err(Error::NoSpace), Err(Error::NoSpace)]);
 }
 
 #[test]
-fn what_a_transaction_reads_beside_its_writes_has_a_bound() {
-    let mut host = Host::new();
+fn response_of_a_write_txn_is_bounded() {
+    let mut store = TestStore::new();
     for n in 0..20 {
-        host.put(&format!("large{n}"), &"x".repeat(1 << 20));
+        store.put(&format!("large{n}"), &"x".repeat(1 << 20));
     }
     let reads = |times| vec![op(Request::RequestRange(range("large", "larger"))); times];
     let write = || op(Request::RequestPut(put("small", "written")));
-    let few = host.apply(Op::Txn(txn(vec![], [reads(3), vec![write()]].concat(), vec![])));
+    let few = store.apply(Op::Txn(txn(vec![], [reads(3), vec![write()]].concat(), vec![])));
     assert!(few.answer.is_ok());
-    let many = host.apply(Op::Txn(txn(vec![], [reads(50), vec![write()]].concat(), vec![])));
+    let many = store.apply(Op::Txn(txn(vec![], [reads(50), vec![write()]].concat(), vec![])));
     let error = many.answer.unwrap_err();
     assert!(matches!(error, Error::AnswerTooLarge { .. }), "{error}");
-    // As with an answer that gRPC cannot send: what is written stays.
-    assert_eq!(host.reader().range(&range("small", "")).unwrap().kvs[0].version, 2);
+    // As when gRPC cannot send a response, the write still applies.
+    assert_eq!(store.reader().range(&range("small", "")).unwrap().kvs[0].version, 2);
 }
 
-/// A few bytes of a request may stand for megabytes, and all that one entry writes is in memory at once.
+/// A tiny request can copy megabytes, and everything that one entry writes is in memory at once.
 #[test]
-fn an_entry_copies_only_so_many_values() {
-    // The first lies apart, and its copies do not: members that differ in that must refuse the same.
-    let mut host = Host { apart: Some(0), ..Host::new() };
-    host.put("k", &"x".repeat(1000));
+fn values_copied_by_one_entry_are_bounded() {
+    // The original is a blob and its copies are not. Members with different thresholds must reject the same commands.
+    let mut store = TestStore { blob_threshold: Some(0), ..TestStore::new() };
+    store.put("k", &"x".repeat(1000));
     let keep = PutRequest { ignore_value: true, ..put("k", "") };
     let within =
         Op::Txn(txn(vec![], vec![op(Request::RequestTxn(txn(vec![], vec![op(Request::RequestPut(keep.clone()))], vec![])))], vec![]));
-    let mut pending = Pending::new(&host.rows).copying(2500);
+    let mut pending = Pending::new(&store.rows).with_copy_limit(2500);
     for (index, op, refusal) in [
         (8, Op::Put(keep.clone()), None),
         (8, within.clone(), None),
@@ -320,26 +320,26 @@ fn an_entry_copies_only_so_many_values() {
         (8, Op::Put(put("other", "x")), None),
         (9, within, None),
     ] {
-        let applied = host.machine.apply(&mut pending, &Command { op: Some(op), ..Command::default() }, Place { term: 1, index });
+        let applied = store.machine.apply(&mut pending, &Command { op: Some(op), ..Command::default() }, Place { term: 1, index });
         assert_eq!((applied.events.is_empty(), applied.answer.err()), (refusal.is_some(), refusal));
     }
 }
 
 #[test]
-fn nobody_sees_that_much_is_being_deleted_before_it_is() {
-    goes_at_once_and_is_not_held(Op::DeleteRange(DeleteRangeRequest { prev_kv: false, ..delete("k", "l") }));
-    goes_at_once_and_is_not_held(Op::LeaseRevoke(LeaseRevokeRequest { id: 9 }));
+fn large_delete_is_atomic_and_uses_bounded_memory() {
+    assert_atomic_with_bounded_memory(Op::DeleteRange(DeleteRangeRequest { prev_kv: false, ..delete("k", "l") }));
+    assert_atomic_with_bounded_memory(Op::LeaseRevoke(LeaseRevokeRequest { id: 9 }));
 }
 
-/// Holds for a command that deletes all keys, which hang on lease 9.
-fn goes_at_once_and_is_not_held(op: Op) {
+/// `op` must delete all keys, which are attached to lease 9.
+fn assert_atomic_with_bounded_memory(op: Op) {
     // A few large rows stand for many small ones.
-    let mut host = Host { apart: Some(usize::MAX), ..Host::new() };
-    host.apply(Op::LeaseGrant(LeaseGrantRequest { id: 9, ttl: 60 })).answer.unwrap();
+    let mut store = TestStore { blob_threshold: Some(usize::MAX), ..TestStore::new() };
+    store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 9, ttl: 60 })).answer.unwrap();
     for n in 0..10 {
         for megabytes in [1, 2] {
             let value = format!("{n}").repeat(megabytes << 20);
-            host.apply(Op::Put(PutRequest { lease: 9, ..put(&format!("k{n}"), &value) })).answer.unwrap();
+            store.apply(Op::Put(PutRequest { lease: 9, ..put(&format!("k{n}"), &value) })).answer.unwrap();
         }
     }
     let command = Command { op: Some(op), ..Command::default() };
@@ -354,106 +354,106 @@ fn goes_at_once_and_is_not_held(op: Op) {
         let reader = Reader::open(rows).unwrap();
         let history = reader.history(2, Span::From(b"\0"), HistoryLimits { rows: 100, bytes: usize::MAX, previous: true }).unwrap();
         let ranges = [0, 7].map(|revision| reader.range(&RangeRequest { revision, ..range("k", "l") }).unwrap());
-        (ranges, history.revisions, reader.hash(0).unwrap(), reader.hash_everything().unwrap(), database(&reader))
+        (ranges, history.revisions, reader.hash(0).unwrap(), reader.hash_everything().unwrap(), export(&reader))
     };
-    let before = seen(&host.rows);
-    let all = run(&host.rows);
+    let before = seen(&store.rows);
+    let all = run(&store.rows);
     assert!(all.len() > 3, "{}", all.len());
-    let mut rows = host.rows.clone();
+    let mut rows = store.rows.clone();
     for part in &all[..all.len() - 1] {
         rows.take(part.clone());
         assert!(seen(&rows) == before);
     }
-    // The member dies here, and begins again with what it has stored.
+    // The member crashes here, and applies the command again on what it has stored.
     let again = run(&rows);
     rows.take(again.concat());
-    host.rows.take(all.concat());
-    assert!(rows == host.rows);
+    store.rows.take(all.concat());
+    assert!(rows == store.rows);
     for previous in [true, false] {
         let limits = HistoryLimits { rows: 1, bytes: 1, previous };
         let history = Reader::open(&rows).unwrap().history(22, Span::From(b"k3"), limits).unwrap();
-        let told = |event: &Event| event.prev_kv.as_ref().map(|kv| kv.value.len());
+        let listed = |event: &Event| event.prev_kv.as_ref().map(|kv| kv.value.len());
         let expected = [previous.then_some(2 << 20); 7];
-        assert_eq!(history.revisions[0].1.iter().map(told).collect::<Vec<_>>(), expected);
+        assert_eq!(history.revisions[0].1.iter().map(listed).collect::<Vec<_>>(), expected);
     }
 }
 
 #[test]
-fn a_large_value_is_written_once_and_read_only_for_who_wants_it() {
-    let (mut host, large) = (Host { recalls: false, ..Host::new() }, "v".repeat(4 << 10));
+fn blob_is_written_once_and_read_only_when_needed() {
+    let (mut store, large) = (TestStore { blob_prev_kv: false, ..TestStore::new() }, "v".repeat(4 << 10));
     for key in ["a", "b", "c"] {
-        host.put(key, &large);
+        store.put(key, &large);
     }
     let lost = |revision: i64| Error::State(format!("revision {revision}.0 has lost its value"));
     let value_of = |revision: i64| [&revision.to_be_bytes()[..], &[0; 4]].concat().into();
-    host.rows.take((2..5).map(|revision| Change { table: Table::VALUE, key: value_of(revision), value: None }).collect());
-    assert_eq!(host.range("b", "", 0), Err(lost(3)));
+    store.rows.take((2..5).map(|revision| Change { table: Table::VALUE, key: value_of(revision), value: None }).collect());
+    assert_eq!(store.range("b", "", 0), Err(lost(3)));
     for without in [RangeRequest { keys_only: true, ..range("a", "d") }, RangeRequest { count_only: true, ..range("a", "d") }] {
-        assert_eq!(host.reader().range(&without).unwrap().count, 3);
-        assert_eq!(host.reader().range_encoded(&without).unwrap().0.count, 3);
+        assert_eq!(store.reader().range(&without).unwrap().count, 3);
+        assert_eq!(store.reader().range_encoded(&without).unwrap().0.count, 3);
     }
     let unchanged = compare("a", CompareResult::Equal, CompareTarget::Mod, TargetUnion::ModRevision(2));
-    assert!(host.txn(txn(vec![unchanged], vec![op(Request::RequestPut(put("a", &large)))], vec![])).unwrap().succeeded);
-    assert_eq!(host.apply(Op::DeleteRange(DeleteRangeRequest { prev_kv: false, ..delete("b", "d") })).events.len(), 2);
-    assert_eq!(host.rows.count(Table::VALUE), 1);
+    assert!(store.txn(txn(vec![unchanged], vec![op(Request::RequestPut(put("a", &large)))], vec![])).unwrap().succeeded);
+    assert_eq!(store.apply(Op::DeleteRange(DeleteRangeRequest { prev_kv: false, ..delete("b", "d") })).events.len(), 2);
+    assert_eq!(store.rows.count(Table::VALUE), 1);
 
     let same = compare("a", CompareResult::Equal, CompareTarget::Value, TargetUnion::Value(bytes(&large)));
-    assert!(host.txn(txn(vec![same], vec![], vec![])).unwrap().succeeded);
-    for recalls in [false, true] {
-        let mut pending = Pending::new(&host.rows).recalling(recalls);
+    assert!(store.txn(txn(vec![same], vec![], vec![])).unwrap().succeeded);
+    for blob_prev_kv in [false, true] {
+        let mut pending = Pending::new(&store.rows).recalling(blob_prev_kv);
         let command = Command { op: Some(Op::Put(put("a", ""))), ..Command::default() };
-        Machine::load(&host.rows).unwrap().apply(&mut pending, &command, Place { term: 1, index: 7 }).answer.unwrap();
-        assert_eq!(pending.bytes() > large.len(), recalls, "what is read for an event makes a batch full sooner");
+        Machine::load(&store.rows).unwrap().apply(&mut pending, &command, Place { term: 1, index: 7 }).answer.unwrap();
+        assert_eq!(pending.bytes() > large.len(), blob_prev_kv, "what is read for an event makes a batch full sooner");
     }
-    // Room for one of them, or for none.
-    for (recalls, held, is_told) in [(false, 5000, false), (true, 5000, true), (true, 4000, false)] {
-        (host.recalls, host.held) = (recalls, held);
-        let applied = host.apply(Op::Put(PutRequest { ignore_value: true, prev_kv: true, ..put("a", "") }));
+    // The memory limit fits one value, or none.
+    for (blob_prev_kv, memory_limit, has_prev_kv) in [(false, 5000, false), (true, 5000, true), (true, 4000, false)] {
+        (store.blob_prev_kv, store.memory_limit) = (blob_prev_kv, memory_limit);
+        let applied = store.apply(Op::Put(PutRequest { ignore_value: true, prev_kv: true, ..put("a", "") }));
         let (Ok(Reply::Put(answer)), [event]) = (applied.answer, &applied.events[..]) else { panic!("no answer to a put") };
         assert_eq!([&answer.prev_kv, &event.kv].map(|kv| kv.as_ref().unwrap().value == large), [true; 2]);
-        assert_eq!(event.prev_kv, answer.prev_kv.filter(|_| is_told));
+        assert_eq!(event.prev_kv, answer.prev_kv.filter(|_| has_prev_kv));
     }
 }
 
-/// Whether something is written must not hang on what a member's build can answer: the rows of others would differ.
+/// Whether a write applies must not depend on a member's response limit, or members would diverge.
 #[test]
-fn writes_happen_though_what_was_there_cannot_be_answered() {
-    let mut host = Host::new();
+fn write_applies_even_if_its_response_is_too_large() {
+    let mut store = TestStore::new();
     let keys: Vec<String> = (10..80).map(|n| format!("k{n}")).collect();
     for key in &keys {
-        host.put(key, &"x".repeat(1 << 20));
+        store.put(key, &"x".repeat(1 << 20));
     }
-    let Reply::DeleteRange(few) = host.delete("k10", "k20").answer.unwrap() else { panic!("no answer to a deletion") };
+    let Reply::DeleteRange(few) = store.delete("k10", "k20").answer.unwrap() else { panic!("no answer to a deletion") };
     assert_eq!((few.deleted, few.prev_kvs.len()), (10, 10));
     for key in &keys[..10] {
-        host.put(key, &"x".repeat(1 << 20));
+        store.put(key, &"x".repeat(1 << 20));
     }
     let puts = keys.iter().map(|key| op(Request::RequestPut(PutRequest { prev_kv: true, ..put(key, &"y".repeat(1 << 20)) })));
     let put_all = Op::Txn(txn(vec![], puts.collect(), vec![]));
     for (write, left) in [(put_all, 70), (Op::DeleteRange(delete("k", "l")), 0)] {
-        let before = host.machine.revision();
-        let error = host.apply(write).answer.unwrap_err();
+        let before = store.machine.revision();
+        let error = store.apply(write).answer.unwrap_err();
         assert!(matches!(error, Error::AnswerTooLarge { .. }), "{error}");
-        assert_eq!((host.machine.revision(), host.reader().range(&range("k", "l")).unwrap().count), (before + 1, left));
+        assert_eq!((store.machine.revision(), store.reader().range(&range("k", "l")).unwrap().count), (before + 1, left));
     }
 }
 
 #[test]
 fn puts_can_keep_value_or_lease() {
-    let mut host = Host::new();
+    let mut store = TestStore::new();
     let keep = |value: bool, lease: bool| Op::Put(PutRequest { ignore_value: value, ignore_lease: lease, prev_kv: true, ..put("a", "") });
-    assert_eq!(host.apply(keep(true, false)).answer.unwrap_err(), Error::KeyNotFound);
-    assert_eq!(host.apply(Op::Put(PutRequest { lease: 9, ..put("a", "1") })).answer.unwrap_err(), Error::LeaseNotFound);
-    assert_eq!(host.machine.revision(), 1);
-    host.apply(Op::LeaseGrant(LeaseGrantRequest { id: 9, ttl: 10 })).answer.unwrap();
-    host.apply(Op::Put(PutRequest { lease: 9, ..put("a", "1") })).answer.unwrap();
-    host.apply(Op::Put(PutRequest { ignore_lease: true, ..put("a", "2") })).answer.unwrap();
-    assert_eq!(host.reader().lease_keys(9).unwrap(), ["a"]);
-    let Reply::Put(response) = host.apply(keep(true, false)).answer.unwrap() else { panic!() };
+    assert_eq!(store.apply(keep(true, false)).answer.unwrap_err(), Error::KeyNotFound);
+    assert_eq!(store.apply(Op::Put(PutRequest { lease: 9, ..put("a", "1") })).answer.unwrap_err(), Error::LeaseNotFound);
+    assert_eq!(store.machine.revision(), 1);
+    store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 9, ttl: 10 })).answer.unwrap();
+    store.apply(Op::Put(PutRequest { lease: 9, ..put("a", "1") })).answer.unwrap();
+    store.apply(Op::Put(PutRequest { ignore_lease: true, ..put("a", "2") })).answer.unwrap();
+    assert_eq!(store.reader().lease_keys(9).unwrap(), ["a"]);
+    let Reply::Put(response) = store.apply(keep(true, false)).answer.unwrap() else { panic!() };
     assert_eq!(response.prev_kv.unwrap().lease, 9);
-    let kv = host.reader().range(&range("a", "")).unwrap().kvs.remove(0);
+    let kv = store.reader().range(&range("a", "")).unwrap().kvs.remove(0);
     assert_eq!((kv.value.as_ref(), kv.lease), (b"2".as_ref(), 0));
-    assert!(host.reader().lease_keys(9).unwrap().is_empty());
+    assert!(store.reader().lease_keys(9).unwrap().is_empty());
 }
 
 #[test]
@@ -465,7 +465,7 @@ fn requests_are_checked_before_they_are_proposed() {
     assert_eq!(check(Op::DeleteRange(delete("", ""))), Err(Error::EmptyKey));
     assert_eq!(check(Op::Put(put("a", &"x".repeat(100)))), Err(Error::RequestTooLarge));
     let checkpoints = vec![LeaseCheckpoint { id: i64::MAX, remaining_ttl: 1 }; 1000];
-    assert_eq!(check(Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints })), Ok(()), "no client's");
+    assert_eq!(check(Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints })), Ok(()), "not a client request");
     let role = |bytes| {
         let op = Some(tricorn_proto::peer::auth_command::Op::RoleAdd(tricorn_proto::etcdserverpb::AuthRoleAddRequest {
             name: "a".repeat(bytes),
@@ -484,7 +484,7 @@ fn requests_are_checked_before_they_are_proposed() {
     assert_eq!(go(puts(&["a", "b", "c"])), Err(Error::TooManyOps));
     assert_eq!(go(puts(&["a", "a"])), Err(Error::DuplicateKey));
     assert_eq!(go(vec![dels("a", "c"), op(Request::RequestPut(put("b", "")))]), Err(Error::DuplicateKey));
-    // An empty range meets nothing. One without an end meets all behind it: what etcd does then ends etcd.
+    // An empty range conflicts with nothing. An open-ended one conflicts with all later keys; etcd misses that and can panic.
     assert_eq!(go(vec![dels("b", "a"), op(Request::RequestPut(put("b", "")))]), Ok(()));
     assert_eq!(go(vec![dels("a", "\0"), op(Request::RequestPut(put("b", "")))]), Err(Error::DuplicateKey));
     assert_eq!(go(vec![dels("a", "b"), op(Request::RequestPut(put("b", "")))]), Ok(()));
@@ -500,28 +500,28 @@ fn requests_are_checked_before_they_are_proposed() {
 }
 
 #[test]
-fn whatever_is_let_into_the_log_can_be_read_from_it() {
+fn every_accepted_command_can_be_decoded_from_the_log() {
     let nested = |layers: usize| {
         let innermost = vec![op(Request::RequestPut(put("a", "")))];
         let ops = (1..layers).fold(innermost, |ops, _| vec![op(Request::RequestTxn(txn(vec![], ops, vec![])))]);
         Command { op: Some(Op::Txn(txn(vec![], ops, vec![]))), ..Command::default() }
     };
-    let mut let_in = 0;
+    let mut deepest_accepted = 0;
     for layers in 1..120 {
         let command = nested(layers);
         if check_command(&command, Limits::default()).is_ok() {
-            let_in = layers;
+            deepest_accepted = layers;
             assert_eq!(Command::decode(command.encode_to_vec().as_slice()), Ok(command), "{layers}");
         }
     }
-    assert_eq!(let_in, 40);
+    assert_eq!(deepest_accepted, 40);
 }
 
 #[test]
 fn comparisons_treat_a_missing_key_as_etcd_does() {
-    let mut host = Host::new();
-    host.put("a", "m");
-    let mut holds = |compare: Compare| host.txn(txn(vec![compare], vec![], vec![])).unwrap().succeeded;
+    let mut store = TestStore::new();
+    store.put("a", "m");
+    let mut holds = |compare: Compare| store.txn(txn(vec![compare], vec![], vec![])).unwrap().succeeded;
     use CompareResult::{Equal, Greater, Less, NotEqual};
     for result in [Equal, NotEqual, Greater, Less] {
         assert!(!holds(compare("none", result, CompareTarget::Value, TargetUnion::Value(bytes("x")))), "{result:?}");
@@ -538,8 +538,8 @@ fn comparisons_treat_a_missing_key_as_etcd_does() {
 
 #[test]
 fn a_transaction_sees_its_own_writes_and_happens_at_one_revision() {
-    let mut host = Host::new();
-    host.put("a", "1");
+    let mut store = TestStore::new();
+    store.put("a", "1");
     let request = txn(
         vec![],
         vec![
@@ -555,7 +555,7 @@ fn a_transaction_sees_its_own_writes_and_happens_at_one_revision() {
         ],
         vec![],
     );
-    let response = host.txn(request).unwrap();
+    let response = store.txn(request).unwrap();
     let counts: Vec<(i64, i64)> = response
         .responses
         .iter()
@@ -569,7 +569,7 @@ fn a_transaction_sees_its_own_writes_and_happens_at_one_revision() {
         .collect();
     assert_eq!(counts, [(1, 2), (-1, 3), (2, 3), (1, 3), (1, 0)]);
     assert_eq!(response.header.unwrap().revision, 3);
-    let history = host.reader().history(3, Span::From(b"\0"), HistoryLimits::default()).unwrap();
+    let history = store.reader().history(3, Span::From(b"\0"), HistoryLimits::default()).unwrap();
     assert_eq!(history.revisions.len(), 1);
     assert_eq!(history.revisions[0].1.len(), 2);
     // What cannot work is refused before anything is written.
@@ -578,58 +578,58 @@ fn a_transaction_sees_its_own_writes_and_happens_at_one_revision() {
         vec![op(Request::RequestPut(put("x", ""))), op(Request::RequestRange(RangeRequest { revision: 99, ..range("a", "") }))],
         vec![],
     );
-    assert_eq!(host.txn(ahead).unwrap_err(), Error::FutureRevision);
-    assert_eq!(host.machine.revision(), 3);
+    assert_eq!(store.txn(ahead).unwrap_err(), Error::FutureRevision);
+    assert_eq!(store.machine.revision(), 3);
 }
 
 #[test]
-fn compaction_forgets_what_no_read_can_reach() {
-    let mut host = Host::new();
+fn compaction_purges_unreachable_rows() {
+    let mut store = TestStore::new();
     for n in 0..10 {
-        host.put("a", &n.to_string());
-        host.put("b", "x");
-        host.delete("b", "");
+        store.put("a", &n.to_string());
+        store.put("b", "x");
+        store.delete("b", "");
     }
-    assert_eq!(host.apply(compact(99)).answer.unwrap_err(), Error::FutureRevision);
-    host.apply(compact(20)).answer.unwrap();
-    assert_eq!(host.apply(compact(20)).answer.unwrap_err(), Error::Compacted);
-    assert_eq!(host.range("a", "", 19), Err(Error::Compacted));
-    let before = (host.range("a", "\0", 20).unwrap(), host.range("a", "\0", 25).unwrap(), host.reader().hash(0).unwrap().hash);
+    assert_eq!(store.apply(compact(99)).answer.unwrap_err(), Error::FutureRevision);
+    store.apply(compact(20)).answer.unwrap();
+    assert_eq!(store.apply(compact(20)).answer.unwrap_err(), Error::Compacted);
+    assert_eq!(store.range("a", "", 19), Err(Error::Compacted));
+    let before = (store.range("a", "\0", 20).unwrap(), store.range("a", "\0", 25).unwrap(), store.reader().hash(0).unwrap().hash);
     let mut steps = 0;
-    while !host.sweep(3) {
+    while !store.sweep(3) {
         steps += 1;
         assert!(steps < 100);
     }
-    assert_eq!((host.range("a", "\0", 20).unwrap(), host.range("a", "\0", 25).unwrap(), host.reader().hash(0).unwrap().hash), before);
-    assert_eq!(host.reader().history(19, Span::From(b"\0"), HistoryLimits::default()).unwrap_err(), Error::Compacted);
-    let history = host.reader().history(21, Span::One(b"a"), HistoryLimits::default()).unwrap();
+    assert_eq!((store.range("a", "\0", 20).unwrap(), store.range("a", "\0", 25).unwrap(), store.reader().hash(0).unwrap().hash), before);
+    assert_eq!(store.reader().history(19, Span::From(b"\0"), HistoryLimits::default()).unwrap_err(), Error::Compacted);
+    let history = store.reader().history(21, Span::One(b"a"), HistoryLimits::default()).unwrap();
     assert_eq!(history.revisions.len(), 3);
     assert!(history.revisions[0].1[0].prev_kv.is_some());
-    host.apply(compact(31)).answer.unwrap();
-    while !host.sweep(4) {}
-    assert_eq!(host.rows.count(Table::CURRENT), 1);
-    assert_eq!(host.rows.count(Table::LOG), 1, "the last revision itself");
-    assert!(host.rows.count(Table::OLD) <= 1, "its tombstone");
+    store.apply(compact(31)).answer.unwrap();
+    while !store.sweep(4) {}
+    assert_eq!(store.rows.count(Table::CURRENT), 1);
+    assert_eq!(store.rows.count(Table::LOG), 1, "the last revision itself");
+    assert!(store.rows.count(Table::OLD) <= 1, "its tombstone");
 }
 
 #[test]
-fn a_compaction_that_overtakes_a_sweep_has_its_rows_given_back_too() {
-    let mut host = Host::new();
+fn compaction_during_a_purge_is_purged_too() {
+    let mut store = TestStore::new();
     for key in ["a", "b", "c", "d"] {
-        host.put(key, "");
+        store.put(key, "");
     }
-    host.delete("a", "e");
-    host.apply(compact(6)).answer.unwrap();
-    assert!(!host.sweep(6), "it stands among the deletions");
-    host.put("a", "");
-    host.apply(compact(7)).answer.unwrap();
-    while !host.sweep(6) {}
-    assert_eq!([Table::OLD, Table::LOG].map(|table| host.rows.count(table)), [0, 1]);
+    store.delete("a", "e");
+    store.apply(compact(6)).answer.unwrap();
+    assert!(!store.sweep(6), "the purge stops among the deletions");
+    store.put("a", "");
+    store.apply(compact(7)).answer.unwrap();
+    while !store.sweep(6) {}
+    assert_eq!([Table::OLD, Table::LOG].map(|table| store.rows.count(table)), [0, 1]);
 }
 
-/// An engine that looks for the first row from a key on goes through all that have been deleted there.
+/// To seek to a key, an engine has to cross all tombstones after it.
 #[test]
-fn a_sweep_does_not_go_back_to_what_it_has_dropped() {
+fn purge_never_rescans_deleted_rows() {
     struct Seen<'a>(&'a Rows, RefCell<Vec<Vec<u8>>>);
     impl View for Seen<'_> {
         fn get(&self, table: Table, key: &[u8]) -> tricorn_mvcc::Result<Option<Bytes>> {
@@ -642,28 +642,28 @@ fn a_sweep_does_not_go_back_to_what_it_has_dropped() {
         }
     }
 
-    let mut host = Host::new();
-    (0..50).for_each(|n| drop(host.put(&format!("k{n}"), "")));
-    host.delete("k", "l");
-    let last = host.put("a", "").revision;
-    host.apply(compact(last)).answer.unwrap();
-    let seen = Seen(&host.rows, RefCell::default());
+    let mut store = TestStore::new();
+    (0..50).for_each(|n| drop(store.put(&format!("k{n}"), "")));
+    store.delete("k", "l");
+    let last = store.put("a", "").revision;
+    store.apply(compact(last)).answer.unwrap();
+    let seen = Seen(&store.rows, RefCell::default());
     let mut pending = Pending::new(&seen);
     while !pending.sweep(5).unwrap() {}
     let changes = parts(pending).concat();
     assert!(seen.1.take().is_sorted_by(|one, next| one < next));
-    host.rows.take(changes);
-    assert_eq!([Table::OLD, Table::LOG].map(|table| host.rows.count(table)), [0, 1]);
+    store.rows.take(changes);
+    assert_eq!([Table::OLD, Table::LOG].map(|table| store.rows.count(table)), [0, 1]);
 }
 
 #[test]
-fn history_is_found_by_keys_as_long_as_they_are_few_and_have_seen_few_changes() {
-    let mut host = Host::new();
+fn history_by_key_works_within_its_limits() {
+    let mut store = TestStore::new();
     for key in ["a"; 100].into_iter().chain(["b", "a\0", "a", "b", "b"]) {
-        host.put(key, "12345");
+        store.put(key, "12345");
     }
     let found = |span, rows, looks| {
-        let history = host.reader().history_of_few(102, span, HistoryLimits { rows, ..HistoryLimits::default() }, looks).unwrap();
+        let history = store.reader().history_of_few(102, span, HistoryLimits { rows, ..HistoryLimits::default() }, looks).unwrap();
         history.map(|history| history.revisions.iter().map(|(revision, _)| *revision).collect::<Vec<_>>())
     };
     assert_eq!(found(Span::One(b"a"), 1, 2), Some(vec![104]), "its old versions are passed");
@@ -672,64 +672,64 @@ fn history_is_found_by_keys_as_long_as_they_are_few_and_have_seen_few_changes() 
     assert_eq!(found(Span::One(b"b"), 2, 10), None);
     for (previous, revisions, next) in [(false, 3, 107), (true, 2, 106)] {
         let limits = HistoryLimits { rows: 3, bytes: 2 * size_of::<tricorn_proto::mvccpb::Event>() + 15, previous };
-        let history = host.reader().history_of_few(102, Span::One(b"b"), limits, 10).unwrap().unwrap();
-        assert_eq!((history.revisions.len(), history.next), (revisions, next), "what the keys were counts among the bytes");
+        let history = store.reader().history_of_few(102, Span::One(b"b"), limits, 10).unwrap().unwrap();
+        assert_eq!((history.revisions.len(), history.next), (revisions, next), "prev_kv counts towards the byte limit");
     }
 }
 
-/// Some versions of etcd keep it and others do not, and all of them leave it out.
+/// Some etcd versions keep that tombstone and others do not, but all exclude it from the hash.
 #[test]
 fn a_deletion_at_the_compacted_revision_is_not_in_the_checksum() {
-    let mut host = Host::new();
-    host.put("a", "1");
-    host.delete("a", "");
-    host.apply(compact(3)).answer.unwrap();
+    let mut store = TestStore::new();
+    store.put("a", "1");
+    store.delete("a", "");
+    store.apply(compact(3)).answer.unwrap();
     let nothing = crc32c::crc32c(b"key");
-    assert_eq!(host.reader().hash(0).unwrap().hash, nothing);
-    while !host.sweep(9) {}
-    assert_eq!((host.reader().hash(3).unwrap().hash, host.rows.count(Table::OLD)), (nothing, 1));
+    assert_eq!(store.reader().hash(0).unwrap().hash, nothing);
+    while !store.sweep(9) {}
+    assert_eq!((store.reader().hash(3).unwrap().hash, store.rows.count(Table::OLD)), (nothing, 1));
 }
 
 #[test]
 fn every_lease_has_its_own_keys() {
-    let mut host = Host::new();
+    let mut store = TestStore::new();
     let ids = [1, 2, 255, 256, i64::MAX, i64::MIN, -1];
     for id in ids {
-        host.apply(Op::LeaseGrant(LeaseGrantRequest { id, ttl: 60 })).answer.unwrap();
-        host.apply(Op::Put(PutRequest { lease: id, ..put(&id.to_string(), "") })).answer.unwrap();
+        store.apply(Op::LeaseGrant(LeaseGrantRequest { id, ttl: 60 })).answer.unwrap();
+        store.apply(Op::Put(PutRequest { lease: id, ..put(&id.to_string(), "") })).answer.unwrap();
     }
     for id in ids {
-        assert_eq!(host.reader().lease_keys(id).unwrap(), [id.to_string()]);
+        assert_eq!(store.reader().lease_keys(id).unwrap(), [id.to_string()]);
     }
 }
 
 #[test]
-fn leases_take_their_keys_along_in_one_revision() {
-    let mut host = Host::new();
-    assert_eq!(host.apply(Op::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 9_000_000_001 })).answer.unwrap_err(), Error::LeaseTtlTooLarge);
-    let granted = host.apply(Op::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 60 }));
+fn revoke_deletes_all_lease_keys_in_one_revision() {
+    let mut store = TestStore::new();
+    assert_eq!(store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 9_000_000_001 })).answer.unwrap_err(), Error::LeaseTtlTooLarge);
+    let granted = store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 60 }));
     assert!(matches!(granted.leases[..], [LeaseChange::Granted(lease)] if lease.granted == 60));
-    assert_eq!(host.apply(Op::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 60 })).answer.unwrap_err(), Error::LeaseExists);
+    assert_eq!(store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 60 })).answer.unwrap_err(), Error::LeaseExists);
     for key in ["c", "a", "b"] {
-        host.apply(Op::Put(PutRequest { lease: 1, ..put(key, "") })).answer.unwrap();
+        store.apply(Op::Put(PutRequest { lease: 1, ..put(key, "") })).answer.unwrap();
     }
     let mark = LeaseCheckpoint { id: 1, remaining_ttl: 20 };
-    host.apply(Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints: vec![mark] })).answer.unwrap();
-    assert_eq!(host.reader().lease(1).unwrap().unwrap().left(), 20);
-    host.delete("b", "");
-    let revoked = host.apply(Op::LeaseRevoke(LeaseRevokeRequest { id: 1 }));
+    store.apply(Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints: vec![mark] })).answer.unwrap();
+    assert_eq!(store.reader().lease(1).unwrap().unwrap().left(), 20);
+    store.delete("b", "");
+    let revoked = store.apply(Op::LeaseRevoke(LeaseRevokeRequest { id: 1 }));
     let keys: Vec<_> = revoked.events.iter().map(|event| event.kv.as_ref().unwrap().key.clone()).collect();
     assert_eq!(keys, ["a", "c"]);
     assert!(revoked.events.iter().all(|event| event.kv.as_ref().unwrap().mod_revision == revoked.revision));
-    assert_eq!(host.apply(Op::LeaseRevoke(LeaseRevokeRequest { id: 1 })).answer.unwrap_err(), Error::LeaseNotFound);
-    assert_eq!((host.rows.count(Table::LEASE), host.rows.count(Table::LEASE_KEY)), (0, 0));
+    assert_eq!(store.apply(Op::LeaseRevoke(LeaseRevokeRequest { id: 1 })).answer.unwrap_err(), Error::LeaseNotFound);
+    assert_eq!((store.rows.count(Table::LEASE), store.rows.count(Table::LEASE_KEY)), (0, 0));
 }
 
 #[test]
-fn what_is_meant_for_one_lease_leaves_another_with_its_id_alone() {
-    let mut host = Host::new();
-    host.apply(Op::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 60 })).answer.unwrap();
-    let lease = host.reader().lease(1).unwrap().unwrap();
+fn command_for_an_old_grant_ignores_a_new_lease_with_the_same_id() {
+    let mut store = TestStore::new();
+    store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 60 })).answer.unwrap();
+    let lease = store.reader().lease(1).unwrap().unwrap();
     assert_ne!(lease.grant, 0);
     let mark = Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints: vec![LeaseCheckpoint { id: 1, remaining_ttl: 2 }] });
     let revoke = Op::LeaseRevoke(LeaseRevokeRequest { id: 1 });
@@ -739,48 +739,48 @@ fn what_is_meant_for_one_lease_leaves_another_with_its_id_alone() {
         (&mark, lease.grant, Some(2)),
         (&revoke, lease.grant, None),
     ] {
-        let applied = host.apply_in(Command { grants: vec![grant], op: Some(op.clone()), ..Command::default() }, 1);
+        let applied = store.apply_in(Command { grants: vec![grant], op: Some(op.clone()), ..Command::default() }, 1);
         assert_eq!(applied.leases.len(), usize::from(grant == lease.grant), "{op:?} of {grant}");
-        assert_eq!(host.reader().lease(1).unwrap().map(|lease| lease.left()), left, "{op:?} of {grant}");
+        assert_eq!(store.reader().lease(1).unwrap().map(|lease| lease.left()), left, "{op:?} of {grant}");
     }
 }
 
 #[test]
 fn a_fenced_command_changes_nothing_in_another_term() {
-    let mut host = Host::new();
+    let mut store = TestStore::new();
     let command = Command { fence: Some(4), op: Some(Op::Put(put("a", "1"))), ..Command::default() };
-    assert_eq!(host.apply_in(command.clone(), 5).answer.unwrap_err(), Error::Fenced { fence: 4, term: 5 });
-    assert_eq!(host.machine.revision(), 1);
-    assert_eq!(host.apply_in(command, 4).revision, 2);
+    assert_eq!(store.apply_in(command.clone(), 5).answer.unwrap_err(), Error::Fenced { fence: 4, term: 5 });
+    assert_eq!(store.machine.revision(), 1);
+    assert_eq!(store.apply_in(command, 4).revision, 2);
 }
 
 #[test]
 fn keys_with_zero_bytes_keep_their_order() {
-    let mut host = Host::new();
+    let mut store = TestStore::new();
     let keys = ["a", "a\0", "a\0\0", "a\0b", "aa", "b"];
     for _ in 0..2 {
         for key in keys {
-            host.put(key, key);
+            store.put(key, key);
         }
     }
-    let found: Vec<String> = host.range("a", "\0", 7).unwrap().into_iter().map(|(key, _)| key).collect();
+    let found: Vec<String> = store.range("a", "\0", 7).unwrap().into_iter().map(|(key, _)| key).collect();
     assert_eq!(found, keys);
-    assert_eq!(host.range("a\0", "a\0\0\0", 7).unwrap().len(), 2);
+    assert_eq!(store.range("a\0", "a\0\0\0", 7).unwrap().len(), 2);
 }
 
 #[test]
-fn conditions_within_conditions_are_not_judged_by_an_old_state() {
+fn nested_txn_is_never_serializable() {
     let inner = TxnRequest { compare: vec![Compare::default()], ..TxnRequest::default() };
     assert!(!is_serializable(&TxnRequest { success: vec![op(Request::RequestTxn(inner))], ..TxnRequest::default() }));
 }
 
-/// A snapshot can hold any number there, and watches go on from the revision after it.
+/// A snapshot can hold any number as its revision, and watches resume from the revision after it.
 #[test]
-fn a_state_is_refused_whose_revision_cannot_be_or_has_no_next() {
-    for (revision, is_sound) in [(i64::MIN, false), (0, false), (1, true), (i64::MAX - 1, true), (i64::MAX, false)] {
+fn state_with_an_invalid_revision_is_rejected() {
+    for (revision, is_valid) in [(i64::MIN, false), (0, false), (1, true), (i64::MAX - 1, true), (i64::MAX, false)] {
         let mut rows = Rows::default();
         rows.take(vec![Change { table: Table::META, key: bytes("revision"), value: Some(revision.to_be_bytes().to_vec().into()) }]);
-        let refusal = (!is_sound).then(|| Error::State(format!("the newest revision cannot be {revision}")));
+        let refusal = (!is_valid).then(|| Error::State(format!("the newest revision cannot be {revision}")));
         let bumped = tricorn_mvcc::bump(&mut Pending::new(&rows), 0, false);
         assert_eq!([Reader::open(&rows).err(), Machine::load(&rows).err(), bumped.err()], [(); 3].map(|()| refusal.clone()));
     }

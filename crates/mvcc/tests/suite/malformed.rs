@@ -1,4 +1,4 @@
-//! Whatever bytes come in: they are refused, or understood and checked, and never end the process.
+//! Arbitrary input is either rejected or decoded and validated. It never panics.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -12,8 +12,8 @@ use tricorn_proto::etcdserverpb::{
 use tricorn_proto::peer::Command;
 use tricorn_proto::peer::command::Op;
 
-/// Takes the bytes as every request they may be, as far as a check goes that knows no state.
-fn take(bytes: &[u8]) {
+/// Decodes the bytes as every request type and validates the result.
+fn validate(bytes: &[u8]) {
     let check = |op: Op| {
         let command = Command { op: Some(op), ..Command::default() };
         let _answer = check_command(&command, Limits::default());
@@ -91,13 +91,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn any_bytes(bytes in prop::collection::vec(any::<u8>(), 0..256)) {
-        take(&bytes);
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..256)) {
+        validate(&bytes);
     }
 
-    /// Most of what is left is still a request, so the checks are reached.
+    /// Most mutants still decode, so they reach the validation.
     #[test]
-    fn a_request_with_some_bytes_changed(txn in some_txn(), changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4), cut in any::<prop::sample::Index>(), short in any::<bool>()) {
+    fn mutated_requests_do_not_panic(txn in some_txn(), changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4), cut in any::<prop::sample::Index>(), short in any::<bool>()) {
         let mut bytes = txn.encode_to_vec();
         if !bytes.is_empty() {
             for (at, byte) in changes {
@@ -108,19 +108,19 @@ proptest! {
                 bytes.truncate(cut.index(bytes.len()));
             }
         }
-        take(&bytes);
+        validate(&bytes);
     }
 }
 
 #[test]
-fn a_transaction_nested_without_end_is_refused_by_its_decoder() {
+fn deeply_nested_txn_is_rejected_by_the_decoder() {
     let mut bytes = Vec::new();
     for _ in 0..2000 {
         let op = [&[0x22], &length(bytes.len())[..], &bytes].concat();
         bytes = [&[0x12], &length(op.len())[..], &op].concat();
     }
     TxnRequest::decode(&bytes[..]).unwrap_err();
-    take(&bytes);
+    validate(&bytes);
 }
 
 fn length(bytes: usize) -> Vec<u8> {

@@ -1,165 +1,169 @@
-//! How many keys ranges have. They are counted without their values, and those of an earlier revision from what has come and gone since.
+//! Counts the keys of ranges, and caches the counts so that paging through a large range takes linear time.
 //!
-//! Each page of a long list says how many keys are left, and whoever counts them anew each time reads the list once for every page. What a
-//! revision holds never changes: the count of an earlier page, less the keys since, is that of this one. And who
-//! counts the same range again later, or lists it at whatever revision is the newest, reads only what has changed since.
+//! Every page of a list reports how many keys remain. Counting them from scratch would scan the list once per page. The content of a
+//! revision never changes, so a page's count is that of an earlier page minus the keys in between. A count at another revision is adjusted
+//! by the changes in the log. Counting never reads values.
 
 use crate::Result;
 use crate::read::Reader;
-use crate::recent::CHANGES_A_KEY;
+use crate::recent_range::LOG_ROWS_PER_KEY;
 use crate::record::{LogRow, Record, Revision, log_key};
-use crate::span::{Ends, Span};
+use crate::span::{Bounds, Span};
 use crate::table::{Cursor, Table};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::ops::{ControlFlow, RangeInclusive};
 use tricorn_proto::etcdserverpb::RangeRequest;
 
-/// Counts that are kept: two for each list that is being read, and some to spare.
-const KEPT: usize = 256;
-/// Bytes of the two ends of a range whose count is kept, at most.
-const ENDS_BYTES: usize = 4 << 10;
+/// Cache capacity. Each list in progress uses two entries.
+const MAX_ENTRIES: usize = 256;
+/// A range is not cached if its bounds are larger than this.
+const MAX_BOUNDS_BYTES: usize = 4 << 10;
 
-/// The latest counts of ranges that had more keys than were wanted. They are true of one store, whichever view of it they were taken in.
+/// Recent counts of ranges that exceeded their limit. They are valid for every view of one store.
 #[derive(Debug, Default)]
-pub struct Counts(Mutex<VecDeque<Counted>>);
+// RENAME: CountCache
+pub struct Counts(Mutex<VecDeque<CachedCount>>);
 
 #[derive(Debug, Clone, PartialEq)]
-struct Counted {
+struct CachedCount {
     census: Census,
-    ends: Ends,
-    /// It has come of the count of a longer range.
-    is_rest: bool,
-    /// It was asked for by its revision: the next page will be, too.
+    bounds: Bounds,
+    /// Derived from the count of a longer range.
+    is_suffix: bool,
+    /// Requested at an explicit revision, as the next page will be too.
     is_pinned: bool,
 }
 
 impl Counts {
-    /// The shortest range that ends as this one does and begins no later: at the last of some `revisions` if there is one, and else at any.
-    /// It need not be the page before: clients take members in turns.
-    fn around(&self, request: &RangeRequest, revisions: RangeInclusive<i64>) -> Option<Counted> {
-        let holds = |Counted { census, ends, is_rest, is_pinned }: &&Counted| {
-            let in_time = if *is_rest && *is_pinned { census.revision == *revisions.end() } else { revisions.contains(&census.revision) };
-            in_time && ends.range_end == request.range_end && ends.key <= request.key
+    /// The shortest cached range that has the same end and starts no later. Prefers the last of `revisions`, and otherwise accepts any of
+    /// them. It need not be the previous page, because clients rotate between members.
+    fn find_enclosing(&self, request: &RangeRequest, revisions: RangeInclusive<i64>) -> Option<CachedCount> {
+        let holds = |CachedCount { census, bounds, is_suffix, is_pinned }: &&CachedCount| {
+            let in_time = if *is_suffix && *is_pinned { census.revision == *revisions.end() } else { revisions.contains(&census.revision) };
+            in_time && bounds.range_end == request.range_end && bounds.key <= request.key
         };
-        let kept = self.0.lock();
-        let best = kept
+        let entries = self.0.lock();
+        let best = entries
             .iter()
             .filter(holds)
-            .max_by_key(|Counted { census, ends, .. }| (census.revision == *revisions.end(), &ends.key, census.revision));
+            .max_by_key(|CachedCount { census, bounds, .. }| (census.revision == *revisions.end(), &bounds.key, census.revision));
         best.cloned()
     }
 
-    /// Keeps a count in the place of the one that it went by, so that a long list does not push out those of others. That of its first page stays.
-    fn keep(&self, request: &RangeRequest, census: Census, source: Option<&Counted>) {
-        if Ends::weight(request) > ENDS_BYTES {
+    /// Caches a count in place of its `source`, so that a long list does not evict other lists. The count of the first page is kept.
+    fn insert(&self, request: &RangeRequest, census: Census, source: Option<&CachedCount>) {
+        if Bounds::size_bytes(request) > MAX_BOUNDS_BYTES {
             return;
         }
-        let is_shorter = source.is_some_and(|source| source.ends.key != request.key);
-        let counted = Counted { census, ends: Ends::of(request), is_rest: is_shorter, is_pinned: request.revision > 0 };
-        let mut kept = self.0.lock();
-        if let Some(source) = source.filter(|source| source.is_rest || !is_shorter) {
-            kept.retain(|known| known != source);
+        let is_shorter = source.is_some_and(|source| source.bounds.key != request.key);
+        let counted = CachedCount { census, bounds: Bounds::of(request), is_suffix: is_shorter, is_pinned: request.revision > 0 };
+        let mut entries = self.0.lock();
+        if let Some(source) = source.filter(|source| source.is_suffix || !is_shorter) {
+            entries.retain(|known| known != source);
         }
-        kept.truncate(KEPT - 1);
-        kept.push_front(counted);
+        entries.truncate(MAX_ENTRIES - 1);
+        entries.push_front(counted);
     }
 }
 
-/// How many keys there were.
+/// The number of keys at a revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+// RENAME: KeyCount
 pub struct Census {
-    /// When.
+    /// The revision at which the keys were counted.
     pub revision: i64,
-    /// So many.
+    /// The number of keys.
     pub keys: i64,
 }
 
-/// What one who has been shown a key wants.
+/// How a counting scan continues after a key.
 #[derive(Clone, Copy)]
-pub(crate) enum Then {
-    /// The next one.
+pub(crate) enum AfterKey {
+    /// Visit the next key.
     Next,
-    /// Only the number of all.
+    /// Visit no more keys, but count this one and the rest.
     Count,
-    /// Nothing: neither this key nor those behind it are counted.
+    /// Stop without counting this key or the rest.
     Stop,
 }
 
 impl<'v> Reader<'v> {
-    /// Goes by what has been counted before, and adds to that.
+    /// Uses and fills a count cache.
     #[must_use]
+    // RENAME: with_count_cache
     pub fn counting(self, counts: &'v Counts) -> Self {
         Self { counts: Some(counts), ..self }
     }
 
-    /// How many keys there are. While history reaches back to an `earlier` count of the same store, and is short, that is all that is read.
+    /// Counts all keys. Given an `earlier` count of the same store, reads only the log since then, if that is short and not compacted.
+    // RENAME: key_count
     pub fn census(&self, earlier: Option<Census>) -> Result<Census> {
         let all = Span::From(&[]);
-        let keys = match self.carried(all, earlier)? {
+        let keys = match self.update_count(all, earlier)? {
             Some(keys) => keys,
             None => self.keys_at(all, self.revision)?,
         };
         Ok(Census { revision: self.revision, keys })
     }
 
-    /// How many keys a span has now, if history reaches back to an earlier count of it and is no longer than that.
-    fn carried(&self, span: Span<'_>, earlier: Option<Census>) -> Result<Option<i64>> {
+    /// Updates an earlier count of a span from the log. `None` if the log is compacted or has more changes than the span had keys.
+    fn update_count(&self, span: Span<'_>, earlier: Option<Census>) -> Result<Option<i64>> {
         let Some(earlier) = earlier.filter(|earlier| (self.compacted..=self.revision).contains(&earlier.revision)) else { return Ok(None) };
         Ok(self.gained(span, earlier.revision, earlier.keys)?.map(|gained| earlier.keys + gained))
     }
 
-    /// Shows `see` the keys of a Range in their order, for as long as it wants them, and counts them.
-    pub(crate) fn count(&self, request: &RangeRequest, mut see: impl FnMut(&[u8], Record<'_>) -> Result<Then>) -> Result<i64> {
+    /// Calls `visit` for the keys of a Range in order until it stops, and returns the number of keys.
+    pub(crate) fn count(&self, request: &RangeRequest, mut visit: impl FnMut(&[u8], Record<'_>) -> Result<AfterKey>) -> Result<i64> {
         let at = self.resolve(request.revision)?;
-        let (mut shown, mut rest) = (0, None);
+        let (mut visited, mut rest) = (0, None);
         self.visit(Span::new(&request.key, &request.range_end), at, &mut |key, record| {
-            match see(key, record)? {
-                Then::Next => shown += 1,
-                Then::Count => {
+            match visit(key, record)? {
+                AfterKey::Next => visited += 1,
+                AfterKey::Count => {
                     rest = Some(key.to_vec());
                     return Ok(ControlFlow::Break(()));
                 }
-                Then::Stop => return Ok(ControlFlow::Break(())),
+                AfterKey::Stop => return Ok(ControlFlow::Break(())),
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        let Some(rest) = rest else { return Ok(shown) };
+        let Some(rest) = rest else { return Ok(visited) };
         if request.range_end.is_empty() {
             return Ok(1);
         }
         let rest = Span::new(&rest, &request.range_end);
         let since = if at == self.revision { self.compacted } else { at };
-        let source = self.counts.and_then(|counts| counts.around(request, since..=at));
+        let source = self.counts.and_then(|counts| counts.find_enclosing(request, since..=at));
         let known = match &source {
-            Some(source) => self.counted_by(source, request, shown, rest)?,
+            Some(source) => self.derive_count(source, request, visited, rest)?,
             None => None,
         };
-        let keys = known.map_or_else(|| self.keys_at(rest, at).map(|rest| shown + rest), Ok)?;
+        let keys = known.map_or_else(|| self.keys_at(rest, at).map(|rest| visited + rest), Ok)?;
         if let Some(counts) = self.counts {
-            // More may happen at a revision that is being written: what is kept is of the one before.
+            // A running transaction may change more keys at its revision, so cache the count of the revision before.
             let revision = if self.is_writing { at.min(self.revision - 1) } else { at };
             let since = if revision < at { self.gained(Span::new(&request.key, &request.range_end), revision, keys)? } else { Some(0) };
             if let Some(since) = since {
-                counts.keep(request, Census { revision, keys: keys - since }, source.as_ref());
+                counts.insert(request, Census { revision, keys: keys - since }, source.as_ref());
             }
         }
         Ok(keys)
     }
 
-    /// The keys of a Range, of which so many were `shown` before its `rest`, as those of a longer one less the keys in front. None where
-    /// too much has changed since that was counted.
-    fn counted_by(&self, source: &Counted, request: &RangeRequest, shown: i64, rest: Span<'_>) -> Result<Option<i64>> {
-        let (at, front) = (self.resolve(request.revision)?, Span::Until(&source.ends.key, &request.key));
+    /// Derives a Range's count from that of a longer one by subtracting the keys in front. `visited` keys come before `rest`. `None` if too
+    /// much has changed since `source` was counted.
+    fn derive_count(&self, source: &CachedCount, request: &RangeRequest, visited: i64, rest: Span<'_>) -> Result<Option<i64>> {
+        let (at, front) = (self.resolve(request.revision)?, Span::Until(&source.bounds.key, &request.key));
         let mut in_front = 0;
         if !front.is_empty() {
-            // Nobody knows whether the front is shorter than the rest, once it is longer than a page: both are walked until one ends.
-            let (mut ahead, mut behind) = (self.walk(front)?, self.walk(rest)?);
+            // Once the front is longer than a page, either side may be the shorter one. Scan both until one ends.
+            let (mut ahead, mut behind) = (self.scan_current(front)?, self.scan_current(rest)?);
             while ahead.row().is_some() {
-                self.still_wanted()?;
-                if in_front >= shown {
+                self.check_canceled()?;
+                if in_front >= visited {
                     if behind.row().is_none() {
-                        return Ok(Some(shown + self.keys_then(rest, at, in_front - shown)?));
+                        return Ok(Some(visited + self.keys_then(rest, at, in_front - visited)?));
                     }
                     behind.advance()?;
                 }
@@ -168,29 +172,29 @@ impl<'v> Reader<'v> {
             }
             in_front = self.keys_then(front, at, in_front)?;
         }
-        let whole = Span::new(&source.ends.key, &request.range_end);
-        let all = if source.census.revision == at { Some(source.census.keys) } else { self.carried(whole, Some(source.census))? };
+        let whole = Span::new(&source.bounds.key, &request.range_end);
+        let all = if source.census.revision == at { Some(source.census.keys) } else { self.update_count(whole, Some(source.census))? };
         Ok(all.map(|all| all - in_front))
     }
 
-    fn walk(&self, span: Span<'_>) -> Result<Box<dyn Cursor + 'v>> {
+    fn scan_current(&self, span: Span<'_>) -> Result<Box<dyn Cursor + 'v>> {
         self.view.scan(Table::CURRENT, span.start(), span.end())
     }
 
     /// How many keys an interval had at a revision.
     fn keys_at(&self, span: Span<'_>, at: i64) -> Result<i64> {
-        let (mut cursor, mut now) = (self.walk(span)?, 0);
+        let (mut cursor, mut now) = (self.scan_current(span)?, 0);
         while cursor.row().is_some() {
-            self.still_wanted()?;
+            self.check_canceled()?;
             now += 1;
             cursor.advance()?;
         }
         self.keys_then(span, at, now)
     }
 
-    /// The same of one that has so many `now`.
+    /// How many keys an interval had at a revision, given that it has `now` keys at present.
     fn keys_then(&self, span: Span<'_>, at: i64, now: i64) -> Result<i64> {
-        if let Some(gained) = self.gained(span, at, now * CHANGES_A_KEY)? {
+        if let Some(gained) = self.gained(span, at, now * LOG_ROWS_PER_KEY)? {
             return Ok(now - gained);
         }
         let mut keys = 0;
@@ -201,18 +205,18 @@ impl<'v> Reader<'v> {
         Ok(keys)
     }
 
-    /// How many more keys a span has than it had at a revision, unless more than `most` changes have been made since.
-    fn gained(&self, span: Span<'_>, at: i64, most: i64) -> Result<Option<i64>> {
+    /// The net number of keys that a span gained since revision `at`. `None` if the log has more than `max` changes since.
+    fn gained(&self, span: Span<'_>, at: i64, max: i64) -> Result<Option<i64>> {
         if at == self.revision {
             return Ok(Some(0));
         }
-        if self.revision - at > most {
+        if self.revision - at > max {
             return Ok(None);
         }
         let (mut cursor, mut gained) = (self.view.scan(Table::LOG, &log_key(Revision { main: at + 1, sub: 0 }), None)?, 0);
-        for _ in 0..=most {
+        for _ in 0..=max {
             let Some((_, row)) = cursor.row() else { return Ok(Some(gained)) };
-            self.still_wanted()?;
+            self.check_canceled()?;
             let change = LogRow::decode(row)?;
             if span.contains(change.key) {
                 gained += i64::from(!change.deleted) - i64::from(change.previous.main > 0);
@@ -227,7 +231,7 @@ impl<'v> Reader<'v> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::tests::{Nothing, delete, put, run};
+    use crate::tests::{EmptyView, delete, put, run};
     use crate::{Machine, Pending, Place};
     use proptest::collection::vec;
     use proptest::prelude::*;
@@ -241,8 +245,8 @@ mod tests {
     }
 
     #[test]
-    fn a_later_page_does_not_read_what_lies_behind_it() {
-        let (mut rows, mut machine, counts) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap(), Counts::default());
+    fn later_page_does_not_scan_the_remaining_keys() {
+        let (mut rows, mut machine, counts) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap(), Counts::default());
         (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
         assert_eq!(Reader::open(&rows).unwrap().counting(&counts).range(&page(1, 0, 10, 0)).unwrap().count, 100);
         rows.delete(Table::CURRENT, vec![90].into());
@@ -252,10 +256,10 @@ mod tests {
     }
 
     #[test]
-    fn a_page_of_a_later_revision_reads_the_keys_before_it_or_those_behind_whichever_are_fewer() {
-        // Only who reads the keys behind misses the key 90.
+    fn page_at_a_later_revision_scans_the_shorter_side() {
+        // Key 90 is removed behind the log's back, so only a scan of the remaining keys notices.
         for (first, expected) in [(21, 81), (81, 20)] {
-            let (mut rows, mut machine, counts) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap(), Counts::default());
+            let (mut rows, mut machine, counts) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap(), Counts::default());
             (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
             Reader::open(&rows).unwrap().counting(&counts).range(&page(1, 0, 2, 0)).unwrap();
             [delete(5), put(200, Vec::new())].into_iter().for_each(|change| run(&mut machine, &mut rows, change));
@@ -264,7 +268,7 @@ mod tests {
         }
     }
 
-    /// Counts, changes keys, and counts again, in one transaction.
+    /// A transaction that counts the range before each change.
     fn counting_txn(changes: Vec<Op>, range: &RangeRequest) -> Op {
         let changes = changes.into_iter().filter_map(|change| match change {
             Op::Put(put) => Some(Request::RequestPut(put)),
@@ -276,17 +280,17 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_that_writes_keeps_the_count_of_the_revision_before_it() {
+    fn write_txn_caches_the_count_of_the_previous_revision() {
         let counts = Counts::default();
-        let (mut rows, mut machine) = (Pending::new(&Nothing).counting(&counts), Machine::load(&Nothing).unwrap());
+        let (mut rows, mut machine) = (Pending::new(&EmptyView).counting(&counts), Machine::load(&EmptyView).unwrap());
         (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
         run(&mut machine, &mut rows, counting_txn(vec![delete(1), delete(2)], &page(1, 0, 2, 0)));
         assert_eq!(Vec::from_iter(counts.0.lock().iter().map(|known| known.census)), [Census { revision: 101, keys: 100 }]);
     }
 
     #[test]
-    fn keys_are_counted_without_their_records_also_as_they_were_a_while_ago() {
-        let (mut rows, mut machine) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap());
+    fn counting_decodes_no_records_even_at_a_past_revision() {
+        let (mut rows, mut machine) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap());
         (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
         for change in [delete(50), delete(51), delete(52), put(50, Vec::new()), put(60, Vec::new()), delete(2), put(200, Vec::new())] {
             run(&mut machine, &mut rows, change);
@@ -298,8 +302,8 @@ mod tests {
     }
 
     #[test]
-    fn a_list_has_two_counts_however_long_it_is() {
-        let (mut rows, mut machine, counts) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap(), Counts::default());
+    fn paginated_list_uses_two_cache_entries() {
+        let (mut rows, mut machine, counts) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap(), Counts::default());
         (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
         for key in 1..100 {
             assert_eq!(Reader::open(&rows).unwrap().counting(&counts).range(&page(key, 0, 1, 101)).unwrap().count, 101 - i64::from(key));
@@ -308,20 +312,20 @@ mod tests {
     }
 
     #[test]
-    fn a_list_at_one_revision_keeps_its_place_beside_one_at_the_newest() {
-        let (mut rows, mut machine, counts) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap(), Counts::default());
+    fn pinned_list_keeps_its_entry_alongside_an_unpinned_one() {
+        let (mut rows, mut machine, counts) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap(), Counts::default());
         (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
         for (key, revision) in [(1, 0), (11, 101), (15, 0)] {
             Reader::open(&rows).unwrap().counting(&counts).range(&page(key, 0, 10, revision)).unwrap();
             run(&mut machine, &mut rows, put(key, Vec::new()));
         }
-        assert_eq!(counts.around(&page(21, 0, 10, 101), 101..=101).unwrap().census.keys, 90);
+        assert_eq!(counts.find_enclosing(&page(21, 0, 10, 101), 101..=101).unwrap().census.keys, 90);
     }
 
     #[test]
-    fn a_range_that_is_counted_again_is_not_read_again_unless_its_history_is_gone() {
+    fn recount_uses_the_log_unless_it_is_compacted() {
         for (compacted, expected) in [(-1, 78), (101, 78), (102, 77)] {
-            let (mut rows, mut machine, counts) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap(), Counts::default());
+            let (mut rows, mut machine, counts) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap(), Counts::default());
             (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
             for key in [1, 11, 21] {
                 Reader::open(&rows).unwrap().counting(&counts).range(&page(key, 80, 10, 0)).unwrap();
@@ -329,22 +333,22 @@ mod tests {
             for change in [delete(2), delete(3), delete(90), put(2, Vec::new()), put(4, Vec::new())] {
                 run(&mut machine, &mut rows, change);
             }
-            // Only who reads the keys misses this one.
+            // Only a scan of the keys notices this deletion.
             rows.delete(Table::CURRENT, vec![70].into());
             assert_eq!(Reader::new(&rows, 106, compacted).counting(&counts).range(&page(1, 80, 10, 0)).unwrap().count, expected);
         }
     }
 
     #[test]
-    fn a_census_reads_no_key_while_it_can_go_on_from_an_earlier_one() {
-        let (mut rows, mut machine) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap());
+    fn key_count_continues_from_an_earlier_count() {
+        let (mut rows, mut machine) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap());
         (1..=10).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
         let first = Reader::open(&rows).unwrap().census(None).unwrap();
         assert_eq!(first, Census { revision: 11, keys: 10 });
         for change in [delete(1), delete(2), put(1, Vec::new()), put(3, Vec::new()), put(20, Vec::new()), put(21, Vec::new())] {
             run(&mut machine, &mut rows, change);
         }
-        // Only who reads the keys finds this one.
+        // Only a scan of the keys finds this one.
         rows.put(Table::CURRENT, vec![90].into(), "no record".into());
         let keys = |compacted, earlier| Reader::new(&rows, 17, compacted).census(Some(earlier)).unwrap().keys;
         assert_eq!([keys(-1, first), keys(11, first), keys(12, first)], [11, 11, 12]);
@@ -353,11 +357,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_has_been_counted_before_changes_no_answer_of_a_write(
+        fn cache_does_not_change_write_responses(
             txns in vec((vec((1..12_u8, 0..3_u8), 0..4), 1..12_u8, prop::sample::select(&[0, 8][..]), 1..3_i64, 0..3_i64), 0..40),
         ) {
             let counts = Counts::default();
-            let mut both = [Pending::new(&Nothing), Pending::new(&Nothing).counting(&counts)].map(|rows| (Machine::load(&Nothing).unwrap(), rows));
+            let mut both = [Pending::new(&EmptyView), Pending::new(&EmptyView).counting(&counts)].map(|rows| (Machine::load(&EmptyView).unwrap(), rows));
             for (changes, key, range_end, limit, back) in txns {
                 let changes = changes.into_iter().map(|(key, what)| if what > 0 { put(key, Vec::new()) } else { delete(key) }).collect();
                 let range = page(key, range_end, limit, if back == 0 { 0 } else { both[0].0.revision() - back + 1 });
@@ -370,10 +374,10 @@ mod tests {
         }
 
         #[test]
-        fn what_has_been_counted_before_changes_no_answer(
+        fn cache_does_not_change_read_responses(
             steps in vec((1..12_u8, any::<bool>(), vec((1..12_u8, prop::sample::select(&[0, 8][..]), 0..4_i64, 0..3_i64, 0..8_u8), 0..8)), 0..40),
         ) {
-            let (mut rows, mut machine, counts) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap(), Counts::default());
+            let (mut rows, mut machine, counts) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap(), Counts::default());
             for (key, stays, pages) in steps {
                 run(&mut machine, &mut rows, if stays || key % 2 == 0 { put(key, vec![key]) } else { delete(key) });
                 let reader = Reader::open(&rows).unwrap();

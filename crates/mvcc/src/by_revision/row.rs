@@ -1,53 +1,53 @@
-//! A row as etcd's database has it: a key that is a revision, and the message `KeyValue`.
+//! The row format of etcd's `key` bucket: a revision as the key, and a `KeyValue` message as the value.
 
 use crate::Result;
-use crate::encoded::Encoded;
+use crate::encoded::EncodedKeyValue;
 use crate::record::{Record, Revision, Value};
 use crate::table::View;
 use std::borrow::Cow;
 
-/// Of a deletion the message has the key alone.
+/// The message of a tombstone has only the key.
 const DELETED: Record<'static> =
-    Record { create: 0, modified: Revision { main: 0, sub: 0 }, version: 0, lease: 0, value: Value::Here(&[]) };
+    Record { create: 0, modified: Revision { main: 0, sub: 0 }, version: 0, lease: 0, value: Value::Inline(&[]) };
 
-/// Key and value in one piece, and how long the key is.
-pub(crate) type Whole = (usize, Box<[u8]>);
+/// The length of a row's key, and its concatenated key and value.
+pub(crate) type EtcdRow = (usize, Box<[u8]>);
 
-/// A row as it is come upon.
-pub(crate) struct Found<'a> {
+/// One version of a key.
+pub(crate) struct KeyVersion<'a> {
     pub key: &'a [u8],
     pub revision: Revision,
-    /// Nothing for a deletion.
+    /// `None` for a tombstone.
     pub record: Option<Record<'a>>,
-    /// What superseded it; nothing for the key's latest.
+    /// The revision that superseded it. `None` for the key's newest version.
     pub newer: Option<Revision>,
 }
 
-impl Found<'_> {
+impl KeyVersion<'_> {
     /// Its key in etcd's database.
     pub fn row_key(&self) -> RowKey {
         RowKey::new(self.revision, self.record.is_none())
     }
 
-    /// Its value there.
-    pub fn message(&self) -> Encoded<'_> {
-        Encoded::new(self.key, &self.record.unwrap_or(DELETED))
+    /// Its value in etcd's database.
+    pub fn message(&self) -> EncodedKeyValue<'_> {
+        EncodedKeyValue::new(self.key, &self.record.unwrap_or(DELETED))
     }
 
-    /// The value within that message, from the view that it was come upon in.
+    /// The user's value inside that message. `view` must be the view that the version came from.
     pub fn value(&self, view: &dyn View) -> Result<Cow<'_, [u8]>> {
         self.record.unwrap_or(DELETED).read_value(view)
     }
 
     /// Its key and its message.
-    pub fn whole(&self, view: &dyn View) -> Result<Whole> {
+    pub fn to_etcd_row(&self, view: &dyn View) -> Result<EtcdRow> {
         let (row_key, message, value) = (self.row_key(), self.message(), self.value(view)?);
-        let [before, key, between, value, behind] = message.parts(&value);
-        Ok((row_key.bytes().len(), [row_key.bytes(), before, key, between, value, behind].concat().into()))
+        let [before, key, between, value, after] = message.parts(&value);
+        Ok((row_key.bytes().len(), [row_key.bytes(), before, key, between, value, after].concat().into()))
     }
 }
 
-/// A row's key: both halves of the revision in big-endian, `_` between them, and `t` behind those of a deletion.
+/// A row's key: the big-endian main revision, `_`, the big-endian sub-revision, and `t` for a tombstone.
 pub(crate) struct RowKey {
     bytes: [u8; 18],
     len: usize,
@@ -70,7 +70,7 @@ impl RowKey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::Nothing;
+    use crate::tests::EmptyView;
     use proptest::collection::vec;
     use proptest::prelude::*;
     use prost::Message;
@@ -78,7 +78,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_row_is_a_revision_and_the_message(
+        fn row_matches_etcds_backend_format(
             key in vec(any::<u8>(), 1..300),
             value in vec(any::<u8>(), 0..300),
             numbers in any::<[i64; 4]>(),
@@ -86,11 +86,11 @@ mod tests {
             deleted in any::<bool>(),
         ) {
             let [create, main, version, lease]: [i64; 4] = std::array::from_fn(|n| if none[n] { 0 } else { numbers[n] });
-            let record = Record { create, modified: Revision { main, sub: 7 }, version, lease, value: Value::Here(&value) };
-            let whole = record.to_key_value(&key, &Nothing)?;
+            let record = Record { create, modified: Revision { main, sub: 7 }, version, lease, value: Value::Inline(&value) };
+            let whole = record.to_key_value(&key, &EmptyView)?;
             let message = if deleted { KeyValue { key: whole.key, ..KeyValue::default() } } else { whole };
-            let found = Found { key: &key, revision: record.modified, record: (!deleted).then_some(record), newer: None };
-            let (length, row) = found.whole(&Nothing)?;
+            let found = KeyVersion { key: &key, revision: record.modified, record: (!deleted).then_some(record), newer: None };
+            let (length, row) = found.to_etcd_row(&EmptyView)?;
             let mark = if deleted { &b"t"[..] } else { b"" };
             prop_assert_eq!(&row[..length], [&main.to_be_bytes()[..], b"_", &7_u64.to_be_bytes(), mark].concat());
             prop_assert_eq!(&row[length..], message.encode_to_vec());

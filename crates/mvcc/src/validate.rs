@@ -1,4 +1,4 @@
-//! What can be said about a request without looking at any row.
+//! Validates and classifies requests without reading any state.
 
 use crate::span::Span;
 use crate::{Error, Result};
@@ -30,24 +30,24 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Operations and comparisons of a transaction with all that are within it.
+    /// The limit on a transaction's operations and comparisons, including those of nested transactions.
     #[must_use]
+    // RENAME: total_txn_ops
     pub fn all_ops(self) -> usize {
-        self.txn_ops.saturating_mul(LISTS)
+        self.txn_ops.saturating_mul(TOTAL_OPS_FACTOR)
     }
 }
 
-/// So many transactions within each other. What is decoded a second time, within a command of the log, may have a hundred layers of messages,
-/// and each transaction is two.
-const LAYERS: usize = 40;
+/// Nesting limit for transactions. The protobuf decoder allows 100 levels, each transaction takes two, and a log entry adds some.
+const MAX_TXN_DEPTH: usize = 40;
 
-/// A transaction with all that are within it may weigh so many times what one list may hold. etcd limits each way through the tree, which leaves room for
-/// tens of thousands of ranges; every member would go through them while no other write is applied.
-const LISTS: usize = 64;
-/// What a range of keys weighs; anything else weighs one.
+/// The total weight of a transaction may be this multiple of the limit for one list. etcd limits only each path through the tree, which
+/// allows tens of thousands of ranges. Every member would run them while all other writes wait.
+const TOTAL_OPS_FACTOR: usize = 64;
+/// The weight of an operation on a key range. Any other operation weighs 1.
 const RANGE_WEIGHT: usize = 8;
-/// Most bytes of the name of a user or a role. It is a key of etcd's database, and with a longer one etcd loses other users of a snapshot, too.
-const NAME_BYTES: usize = 32_768;
+/// Limit on user and role names. They are keys in etcd's database, and a longer one makes etcd lose other users of a snapshot too.
+const MAX_NAME_BYTES: usize = 32_768;
 
 /// Refuses a command that could never be applied.
 pub fn check_command(command: &Command, limits: Limits) -> Result<()> {
@@ -57,19 +57,19 @@ pub fn check_command(command: &Command, limits: Limits) -> Result<()> {
         Some(Op::Txn(txn)) => check_txn(txn, limits.txn_ops)?,
         Some(Op::Auth(AuthCommand {
             op: Some(AuthOp::UserAdd(AuthUserAddRequest { name, .. }) | AuthOp::RoleAdd(AuthRoleAddRequest { name })),
-        })) if name.len() > NAME_BYTES => {
+        })) if name.len() > MAX_NAME_BYTES => {
             return Err(Error::RequestTooLarge);
         }
-        // The leader's own: limits are for clients.
+        // Checkpoints come from the leader, and the limits are for clients.
         Some(Op::LeaseCheckpoint(_)) => return Ok(()),
         _ => {}
     }
-    // What is put must fit into an etcd with the same limit, which counts a few bytes more.
-    let (bytes, beside) = match &command.op {
+    // A put must also fit into an etcd with the same limit, which counts a few more bytes.
+    let (bytes, slack) = match &command.op {
         Some(op @ (Op::Put(_) | Op::Txn(_))) => (op.encoded_len(), 0),
         _ => (command.encoded_len(), 4096),
     };
-    if bytes > limits.request_bytes + beside {
+    if bytes > limits.request_bytes + slack {
         return Err(Error::RequestTooLarge);
     }
     Ok(())
@@ -104,8 +104,8 @@ fn check_delete(delete: &DeleteRangeRequest) -> Result<()> {
 
 /// Checks a transaction, and all within it, before it is proposed or read.
 pub fn check_txn(txn: &TxnRequest, max_ops: usize) -> Result<()> {
-    check_ops(txn, max_ops, LAYERS)?;
-    if weight(txn) > max_ops.saturating_mul(LISTS) {
+    check_ops(txn, max_ops, MAX_TXN_DEPTH)?;
+    if weight(txn) > max_ops.saturating_mul(TOTAL_OPS_FACTOR) {
         return Err(Error::TooManyOps);
     }
     for branch in [&txn.success, &txn.failure] {
@@ -114,9 +114,9 @@ pub fn check_txn(txn: &TxnRequest, max_ops: usize) -> Result<()> {
     Ok(())
 }
 
-fn check_ops(txn: &TxnRequest, max_ops: usize, layers: usize) -> Result<()> {
+fn check_ops(txn: &TxnRequest, max_ops: usize, depth_left: usize) -> Result<()> {
     let ops = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
-    if ops > max_ops || layers == 0 {
+    if ops > max_ops || depth_left == 0 {
         return Err(Error::TooManyOps);
     }
     if txn.compare.iter().any(|compare| compare.key.is_empty()) {
@@ -127,7 +127,7 @@ fn check_ops(txn: &TxnRequest, max_ops: usize, layers: usize) -> Result<()> {
             Some(Request::RequestRange(range)) => check_range(range)?,
             Some(Request::RequestPut(put)) => check_put(put)?,
             Some(Request::RequestDeleteRange(delete)) => check_delete(delete)?,
-            Some(Request::RequestTxn(inner)) => check_ops(inner, max_ops - ops, layers - 1)?,
+            Some(Request::RequestTxn(inner)) => check_ops(inner, max_ops - ops, depth_left - 1)?,
             None => return Err(Error::KeyNotFound),
         }
     }
@@ -161,10 +161,10 @@ impl<'a> Touched<'a> {
     }
 }
 
-/// No key may be put twice, nor put and deleted, on any one way through the tree.
+/// No key may be put twice, or both put and deleted, on any one path through the tree.
 ///
-/// etcd overlooks ranges here that go on to the last key of all, and ends in a panic when such a transaction then keeps the lease or the
-/// value of a key that it has deleted; so they count.
+/// etcd's check misses open-ended ranges, and etcd panics if such a transaction then reuses the lease or value of a key that it deleted.
+/// So they count here.
 fn touched(ops: &[RequestOp]) -> Result<Touched<'_>> {
     let mut here = Touched::default();
     for op in ops {
@@ -195,7 +195,7 @@ fn touched(ops: &[RequestOp]) -> Result<Touched<'_>> {
     Ok(here)
 }
 
-/// Whether no way through the transaction changes anything, so that it needs no place in the log.
+/// Whether no branch of the transaction writes, so that it can bypass the Raft log.
 #[must_use]
 pub fn is_read_only(txn: &TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).all(|op| match &op.request {
@@ -216,7 +216,7 @@ pub fn has_ranges(txn: &TxnRequest) -> bool {
         })
 }
 
-/// Whether every read in it is content with what this member has. As with etcd, a transaction within it never is.
+/// Whether all its operations are serializable reads. As in etcd, a nested transaction never is.
 #[must_use]
 pub fn is_serializable(txn: &TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).all(|op| match &op.request {

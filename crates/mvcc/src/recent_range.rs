@@ -1,5 +1,5 @@
-//! Ranges at a recent revision, as the later pages of a list are: the log says which of their keys have changed since, and the past of no
-//! other is looked at. That past may be long, and what a compaction has dropped of it lies in an engine's way for longer still.
+//! Fast path for ranges at a recent revision, such as the later pages of a list. The log names the keys that changed since, so the history
+//! of other keys is not read. That history can be long, and after a compaction it leaves tombstones in the engine for even longer.
 
 use crate::read::{Reader, Visit};
 use crate::record::{LogRow, Record, Revision, log_key, old_key};
@@ -8,35 +8,35 @@ use crate::table::Table;
 use crate::{Error, Result};
 use std::collections::BTreeMap;
 
-/// So many changes, of any keys, are looked at for any range.
-const FEW: i64 = 256;
-/// So many more are for each key that it has: they cost about as much as one key's record and past.
-pub(crate) const CHANGES_A_KEY: i64 = 4;
-/// No more than these are, nor more bytes of their rows: a page may want few of its range's keys.
-const MOST: i64 = 4096;
-const MOST_BYTES: usize = 1 << 20;
+/// Log rows that any range may scan.
+const BASE_LOG_ROWS: i64 = 256;
+/// Further log rows allowed per key of the range. They cost about as much as reading one key's record and history.
+pub(crate) const LOG_ROWS_PER_KEY: i64 = 4;
+/// Hard limits on the scanned log rows, since a page may need only a few of its range's keys.
+const MAX_LOG_ROWS: i64 = 4096;
+const MAX_LOG_BYTES: usize = 1 << 20;
 
-/// Keys that have changed since a revision, each with the change that had made it what it was then. None for one that was not there.
+/// Keys changed since a revision, each with the version that it had then. `None` if it did not exist.
 pub(crate) type Changed = BTreeMap<Vec<u8>, Option<Revision>>;
 
 impl Reader<'_> {
-    /// What has changed in an interval since `at`, unless too much has happened for that to pay.
+    /// The keys of an interval that changed since `at`. `None` if the log since then is too long for this to pay off.
     pub(crate) fn changed_since(&self, span: Span<'_>, at: i64) -> Result<Option<Changed>> {
-        if self.revision - at > MOST {
+        if self.revision - at > MAX_LOG_ROWS {
             return Ok(None);
         }
         let mut log = self.view.scan(Table::LOG, &log_key(Revision { main: at + 1, sub: 0 }), None)?;
         let (mut changed, mut bytes, mut keys) = (Changed::new(), 0, None);
-        for read in 0..=MOST {
+        for read in 0..=MAX_LOG_ROWS {
             let Some((_, row)) = log.row() else { return Ok(Some(changed)) };
-            if read == FEW {
+            if read == BASE_LOG_ROWS {
                 keys = Some(self.view.scan(Table::CURRENT, span.start(), span.end())?);
             }
             bytes += row.len();
-            if bytes > MOST_BYTES || keys.as_ref().is_some_and(|keys| keys.row().is_none()) {
+            if bytes > MAX_LOG_BYTES || keys.as_ref().is_some_and(|keys| keys.row().is_none()) {
                 break;
             }
-            if let Some(keys) = keys.as_mut().filter(|_| read % CHANGES_A_KEY == 0) {
+            if let Some(keys) = keys.as_mut().filter(|_| read % LOG_ROWS_PER_KEY == 0) {
                 keys.advance()?;
             }
             let LogRow { key, previous, .. } = LogRow::decode(row)?;
@@ -48,12 +48,12 @@ impl Reader<'_> {
         Ok(None)
     }
 
-    /// Shows `visit` every key of an interval as it stood before these changes, in key order.
+    /// Calls `visit` in key order for every key of an interval as it was before the changes.
     pub(crate) fn visit_recent(&self, span: Span<'_>, changed: Changed, visit: Visit<'_>) -> Result<()> {
         let mut current = self.view.scan(Table::CURRENT, span.start(), span.end())?;
         for next in changed.into_iter().map(Some).chain([None]) {
             while let Some((key, row)) = current.row().filter(|(key, _)| next.as_ref().is_none_or(|(changed, _)| *key <= &changed[..])) {
-                self.still_wanted()?;
+                self.check_canceled()?;
                 if next.as_ref().is_none_or(|(changed, _)| key != changed) && visit(key, Record::decode(row)?)?.is_break() {
                     return Ok(());
                 }
@@ -61,7 +61,7 @@ impl Reader<'_> {
             }
             let Some((key, Some(then))) = next else { continue };
             let row = self.view.get(Table::OLD, &old_key(&key, then))?;
-            let row = row.ok_or_else(|| Error::State(format!("revision {}.{} has lost its record", then.main, then.sub)))?;
+            let row = row.ok_or_else(|| Error::State(format!("the record of revision {}.{} is missing", then.main, then.sub)))?;
             if visit(&key, Record::decode(&row)?)?.is_break() {
                 break;
             }
@@ -74,7 +74,7 @@ impl Reader<'_> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::tests::{Nothing, delete, put, run};
+    use crate::tests::{EmptyView, delete, put, run};
     use crate::{Machine, Pending};
     use proptest::collection::vec;
     use proptest::prelude::*;
@@ -82,18 +82,21 @@ mod tests {
     use tricorn_proto::peer::command::Op;
 
     #[test]
-    fn a_range_with_more_keys_looks_further_back() {
-        let (mut rows, mut machine) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap());
+    fn larger_range_reads_further_back_in_the_log() {
+        let (mut rows, mut machine) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap());
         (1..=100).chain([200; 600]).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
         let reader = Reader::open(&rows).unwrap();
-        let is_told = |end: u8, back: i64| reader.changed_since(Span::Until(&[1], &[end]), reader.revision - back).unwrap().is_some();
-        assert_eq!([is_told(2, FEW), is_told(2, FEW + 10), is_told(101, 600), is_told(51, 600)], [true, false, true, false]);
+        let uses_log = |end: u8, back: i64| reader.changed_since(Span::Until(&[1], &[end]), reader.revision - back).unwrap().is_some();
+        assert_eq!(
+            [uses_log(2, BASE_LOG_ROWS), uses_log(2, BASE_LOG_ROWS + 10), uses_log(101, 600), uses_log(51, 600)],
+            [true, false, true, false]
+        );
     }
 
     proptest! {
         #[test]
-        fn the_log_tells_of_the_past_what_history_does(steps in vec((1..9_u8, 0..8_u8), 1..60), limit in 0..4_i64) {
-            let (mut rows, mut machine) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap());
+        fn log_and_history_give_the_same_past_range(steps in vec((1..9_u8, 0..8_u8), 1..60), limit in 0..4_i64) {
+            let (mut rows, mut machine) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap());
             for (key, what) in steps {
                 let revision = machine.revision() - i64::from(key);
                 let op = match what {
@@ -111,7 +114,7 @@ mod tests {
                 Vec::from_iter(answers.map(|answer| (answer.kvs, answer.count)))
             };
             let recently = ask(&rows);
-            (0..FEW * 2).for_each(|_| run(&mut machine, &mut rows, put(100, Vec::new())));
+            (0..BASE_LOG_ROWS * 2).for_each(|_| run(&mut machine, &mut rows, put(100, Vec::new())));
             prop_assert_eq!(recently, ask(&rows));
         }
     }

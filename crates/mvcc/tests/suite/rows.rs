@@ -1,4 +1,4 @@
-//! Tables in memory, and a machine that runs on them.
+//! In-memory tables, and a state machine that runs on them.
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -38,16 +38,16 @@ impl View for Rows {
         if let Bound::Excluded(end) = &end
             && *end <= start
         {
-            return Ok(Box::new(Walk(Vec::new(), 0)));
+            return Ok(Box::new(VecCursor(Vec::new(), 0)));
         }
         let rows = self.0.range((Bound::Included(start), end)).map(|((_, key), value)| (key, value)).collect();
-        Ok(Box::new(Walk(rows, 0)))
+        Ok(Box::new(VecCursor(rows, 0)))
     }
 }
 
-struct Walk<'a>(Vec<(&'a Bytes, &'a Bytes)>, usize);
+struct VecCursor<'a>(Vec<(&'a Bytes, &'a Bytes)>, usize);
 
-impl Cursor for Walk<'_> {
+impl Cursor for VecCursor<'_> {
     fn row(&self) -> Option<(&[u8], &[u8])> {
         self.0.get(self.1).map(|(key, value)| (&key[..], &value[..]))
     }
@@ -58,7 +58,7 @@ impl Cursor for Walk<'_> {
     }
 }
 
-/// What is stored, in the order in which it is: what is in one part is stored at once.
+/// The batches that the write buffer stores, in order.
 pub fn parts(pending: Pending<'_>) -> Vec<Vec<Change>> {
     let mut parts = Vec::new();
     let stored: Result<()> = pending.store(|part| {
@@ -69,14 +69,14 @@ pub fn parts(pending: Pending<'_>) -> Vec<Vec<Change>> {
     parts
 }
 
-/// History as etcd's database has it. What is told of its lengths beforehand must be so.
-pub fn database(reader: &Reader<'_>) -> Vec<(Bytes, Bytes)> {
+/// Exports history in etcd's database format, and checks that the exported lengths match.
+pub fn export(reader: &Reader<'_>) -> Vec<(Bytes, Bytes)> {
     let (mut lengths, mut rows) = (Vec::new(), Vec::new());
-    let told: Result<()> = reader.lengths(&mut || Ok(()), &mut |key, length| {
+    let listed: Result<()> = reader.lengths(&mut || Ok(()), &mut |key, length| {
         lengths.push((Bytes::copy_from_slice(key), length));
         Ok(())
     });
-    told.unwrap();
+    listed.unwrap();
     let shown: Result<()> = reader.in_order(&mut || Ok(()), &mut |key, value| {
         rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
         Ok(())
@@ -87,21 +87,21 @@ pub fn database(reader: &Reader<'_>) -> Vec<(Bytes, Bytes)> {
     rows
 }
 
-pub struct Host {
+pub struct TestStore {
     pub rows: Rows,
     pub machine: Machine,
     /// Bytes of superseded records that a command may hold in memory.
-    pub held: usize,
-    /// Bytes from which a value lies apart from its record; none for as many as usual.
-    pub apart: Option<usize>,
-    /// Whether events tell what such values were.
-    pub recalls: bool,
+    pub memory_limit: usize,
+    /// The blob threshold in bytes. `None` for the default.
+    pub blob_threshold: Option<usize>,
+    /// Whether events include blobs in `prev_kv`.
+    pub blob_prev_kv: bool,
 }
 
-impl Host {
+impl TestStore {
     pub fn new() -> Self {
         let rows = Rows::default();
-        Self { machine: Machine::load(&rows).unwrap(), rows, held: usize::MAX, apart: None, recalls: true }
+        Self { machine: Machine::load(&rows).unwrap(), rows, memory_limit: usize::MAX, blob_threshold: None, blob_prev_kv: true }
     }
 
     pub fn apply(&mut self, op: Op) -> Applied {
@@ -109,8 +109,8 @@ impl Host {
     }
 
     pub fn apply_in(&mut self, command: Command, term: u64) -> Applied {
-        let mut pending = Pending::new(&self.rows).holding(self.held).recalling(self.recalls);
-        if let Some(bytes) = self.apart {
+        let mut pending = Pending::new(&self.rows).holding(self.memory_limit).recalling(self.blob_prev_kv);
+        if let Some(bytes) = self.blob_threshold {
             pending = pending.apart_from(bytes);
         }
         let applied = self.machine.apply(&mut pending, &command, Place { term, index: 7 });

@@ -1,4 +1,4 @@
-//! What a user's roles come to: the keys that may be read and the keys that may be written.
+//! A user's effective permissions: the readable and writable key ranges of all its roles, merged.
 
 use super::rows::{ROOT, get};
 use crate::Result;
@@ -9,10 +9,10 @@ use std::sync::Arc;
 use tricorn_proto::authpb::permission::Type;
 use tricorn_proto::authpb::{Permission, Role, User};
 
-/// Users whose rights are remembered.
-const MOST_KNOWN: usize = 1024;
+/// Capacity of the [`PermissionCache`].
+const MAX_CACHED_USERS: usize = 1024;
 
-/// Keys from `begin` up to but without `end`; to the last key when there is none.
+/// The keys in `begin..end`. Without an end, all keys from `begin` on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Interval {
     begin: Vec<u8>,
@@ -23,7 +23,7 @@ impl Interval {
     fn of(span: Span<'_>) -> Self {
         let begin = span.start().to_vec();
         let end = match span {
-            // The first key after a key is that key with a zero byte behind it.
+            // The successor of a key is that key followed by a zero byte.
             Span::One(key) => Some([key, &[0]].concat()),
             Span::From(_) => None,
             Span::Until(_, end) => Some(end.to_vec()),
@@ -35,7 +35,7 @@ impl Interval {
         self.end.as_ref().is_some_and(|end| *end <= self.begin)
     }
 
-    /// Whether `other` lies inside. One without keys, as of a range that runs backwards, needs both of its ends inside.
+    /// Whether `other` is inside this interval. An empty or reversed `other` needs both of its ends inside.
     fn covers(&self, other: &Self) -> bool {
         if self.begin > other.begin {
             return false;
@@ -45,11 +45,11 @@ impl Interval {
     }
 }
 
-/// Intervals that neither overlap nor touch, in order: what one of them does not cover, none does.
+/// Sorted intervals that neither overlap nor touch, so a covered range is always inside a single one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Keys(Vec<Interval>);
+struct IntervalSet(Vec<Interval>);
 
-impl Keys {
+impl IntervalSet {
     fn merge(mut parts: Vec<Interval>) -> Self {
         parts.retain(|part| !part.is_empty());
         parts.sort_by(|a, b| a.begin.cmp(&b.begin));
@@ -77,15 +77,15 @@ impl Keys {
 
 /// What a user may do.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Rights {
+pub struct Permissions {
     root: bool,
-    read: Keys,
-    write: Keys,
+    read: IntervalSet,
+    write: IntervalSet,
     roles: Vec<String>,
 }
 
-impl Rights {
-    /// The rights of a user as the rows have them; none when there is no such user.
+impl Permissions {
+    /// Loads a user's permissions. `None` if the user does not exist.
     pub fn load(view: &dyn View, name: &str) -> Result<Option<Self>> {
         let Some(user) = get::<User>(view, name)? else { return Ok(None) };
         let (mut read, mut write) = (Vec::new(), Vec::new());
@@ -102,10 +102,10 @@ impl Rights {
             }
         }
         let root = user.roles.iter().any(|role| role == ROOT);
-        Ok(Some(Self { root, read: Keys::merge(read), write: Keys::merge(write), roles: user.roles }))
+        Ok(Some(Self { root, read: IntervalSet::merge(read), write: IntervalSet::merge(write), roles: user.roles }))
     }
 
-    /// Whether the user has the role that may do everything.
+    /// Whether the user has the `root` role.
     #[must_use]
     pub fn is_root(&self) -> bool {
         self.root
@@ -130,14 +130,15 @@ impl Rights {
     }
 }
 
-/// Rights that have been put together before, good for one auth revision.
+/// Caches users' permissions for one auth revision.
 #[derive(Debug, Clone, Default)]
+// RENAME: PermissionCache
 pub struct RightsCache {
     revision: u64,
-    known: HashMap<String, Option<Arc<Rights>>>,
+    users: HashMap<String, Option<Arc<Permissions>>>,
 }
 
-/// It holds nothing that is not in the rows too.
+/// All caches are equal, because their content is derived from the rows.
 impl PartialEq for RightsCache {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -145,20 +146,20 @@ impl PartialEq for RightsCache {
 }
 
 impl RightsCache {
-    /// The rights of a user in `view`, whose auth revision is `revision`.
-    pub fn get(&mut self, view: &dyn View, revision: u64, user: &str) -> Result<Option<Arc<Rights>>> {
+    /// A user's permissions in `view`, whose auth revision is `revision`.
+    pub fn get(&mut self, view: &dyn View, revision: u64, user: &str) -> Result<Option<Arc<Permissions>>> {
         if revision < self.revision {
-            return Ok(Rights::load(view, user)?.map(Arc::new));
+            return Ok(Permissions::load(view, user)?.map(Arc::new));
         }
-        if revision > self.revision || self.known.len() >= MOST_KNOWN {
-            self.known.clear();
+        if revision > self.revision || self.users.len() >= MAX_CACHED_USERS {
+            self.users.clear();
             self.revision = revision;
         }
-        if let Some(rights) = self.known.get(user) {
-            return Ok(rights.clone());
+        if let Some(permissions) = self.users.get(user) {
+            return Ok(permissions.clone());
         }
-        let rights = Rights::load(view, user)?.map(Arc::new);
-        self.known.insert(user.to_owned(), rights.clone());
-        Ok(rights)
+        let permissions = Permissions::load(view, user)?.map(Arc::new);
+        self.users.insert(user.to_owned(), permissions.clone());
+        Ok(permissions)
     }
 }

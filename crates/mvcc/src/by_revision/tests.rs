@@ -1,8 +1,8 @@
-//! History is the same however little of it is held, and where there is room nothing is looked up.
+//! The export does not depend on the memory limit, and needs no lookups if all rows fit.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::tests::{Nothing, delete, put, run};
+use crate::tests::{EmptyView, delete, put, run};
 use crate::{Machine, Pending, View};
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -11,13 +11,13 @@ use std::cell::RefCell;
 use tricorn_proto::etcdserverpb::CompactionRequest;
 use tricorn_proto::peer::command::Op;
 
-/// Notes the keys whose latest record is looked up.
-struct Noting<'r> {
+/// Records the keys whose current record is looked up.
+struct RecordingView<'r> {
     rows: &'r dyn View,
     looked_up: RefCell<Vec<Vec<u8>>>,
 }
 
-impl View for Noting<'_> {
+impl View for RecordingView<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
         if table == Table::CURRENT {
             self.looked_up.borrow_mut().push(key.to_vec());
@@ -34,12 +34,12 @@ fn compact(revision: i64) -> Op {
     Op::Compact(CompactionRequest { revision, physical: false })
 }
 
-fn whole(reader: &Reader<'_>) -> Option<Vec<Whole>> {
+fn whole(reader: &Reader<'_>) -> Option<Vec<EtcdRow>> {
     reader.whole::<Error>(&mut || Ok(())).unwrap()
 }
 
-fn in_order(reader: &Reader<'_>) -> Vec<Whole> {
-    let mut rows = Vec::<Whole>::new();
+fn in_order(reader: &Reader<'_>) -> Vec<EtcdRow> {
+    let mut rows = Vec::<EtcdRow>::new();
     let shown: Result<()> = reader.in_order(&mut || Ok(()), &mut |key, value| {
         rows.push((key.len(), [key, value].concat().into_boxed_slice()));
         Ok(())
@@ -48,7 +48,7 @@ fn in_order(reader: &Reader<'_>) -> Vec<Whole> {
     rows
 }
 
-/// Keys, and how long each row is as a whole.
+/// Each row's key and total length.
 fn lengths(reader: &Reader<'_>) -> Vec<(Vec<u8>, usize)> {
     let mut rows = Vec::new();
     let shown: Result<()> = reader.lengths(&mut || Ok(()), &mut |key, length| {
@@ -60,32 +60,32 @@ fn lengths(reader: &Reader<'_>) -> Vec<(Vec<u8>, usize)> {
 }
 
 #[test]
-fn what_has_no_room_is_looked_up_in_the_order_of_its_keys() {
-    let (mut rows, mut machine) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap());
+fn rows_beyond_the_memory_limit_are_looked_up_in_key_order() {
+    let (mut rows, mut machine) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap());
     for n in 0..100_u32 {
         let [key, ..] = (n * 37 % 101).to_le_bytes();
         run(&mut machine, &mut rows, put(key, vec![7; 100]));
     }
-    for swept in [false, true] {
-        if swept {
+    for purge_position in [false, true] {
+        if purge_position {
             let revision = machine.revision();
             run(&mut machine, &mut rows, compact(revision));
             while !rows.sweep(1000).unwrap() {}
         }
-        let noting = Noting { rows: &rows, looked_up: RefCell::default() };
-        let reader = Reader::open(&noting).unwrap();
+        let recording = RecordingView { rows: &rows, looked_up: RefCell::default() };
+        let reader = Reader::open(&recording).unwrap();
         let all = whole(&reader).unwrap();
-        assert_eq!((all.len(), noting.looked_up.take().len()), (100, 0), "{swept}");
+        assert_eq!((all.len(), recording.looked_up.take().len()), (100, 0), "{purge_position}");
         assert_eq!(whole(&reader.holding(5000)), None);
-        assert_eq!(in_order(&reader), all, "{swept}");
-        let looked_up = noting.looked_up.take();
-        assert!(looked_up.len() == 100 && looked_up.is_sorted(), "{swept}");
+        assert_eq!(in_order(&reader), all, "{purge_position}");
+        let looked_up = recording.looked_up.take();
+        assert!(looked_up.len() == 100 && looked_up.is_sorted(), "{purge_position}");
     }
 }
 
 #[test]
-fn whoever_holds_all_can_be_told_to_end() {
-    let (mut rows, mut machine) = (Pending::new(&Nothing), Machine::load(&Nothing).unwrap());
+fn in_memory_export_can_be_canceled() {
+    let (mut rows, mut machine) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap());
     for _ in 0..1100 {
         run(&mut machine, &mut rows, put(1, Vec::new()));
     }
@@ -93,42 +93,42 @@ fn whoever_holds_all_can_be_told_to_end() {
 }
 
 #[test]
-fn a_long_sort_asks_whether_to_go_on() {
+fn long_sort_can_be_canceled() {
     let mut rows: Vec<_> = (0..20_000).map(|at| (crate::record::Revision { main: at * 7919 % 20_011, sub: 0 }, ())).collect();
     assert_eq!(super::sort(&mut rows, &mut || Err(Error::NoSpace)), Err(Error::NoSpace));
 }
 
 #[derive(Debug, Clone)]
-enum Step {
+enum Action {
     Put(u8, Vec<u8>),
     Delete(u8),
     Compact,
     Sweep(usize),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn action() -> impl Strategy<Value = Action> {
     prop_oneof![
-        6 => (0..9_u8, vec(any::<u8>(), 0..200)).prop_map(|(key, value)| Step::Put(key, value)),
-        2 => (0..9_u8).prop_map(Step::Delete),
-        1 => Just(Step::Compact),
-        1 => (1..9_usize).prop_map(Step::Sweep),
+        6 => (0..9_u8, vec(any::<u8>(), 0..200)).prop_map(|(key, value)| Action::Put(key, value)),
+        2 => (0..9_u8).prop_map(Action::Delete),
+        1 => Just(Action::Compact),
+        1 => (1..9_usize).prop_map(Action::Sweep),
     ]
 }
 
 proptest! {
     #[test]
-    fn history_is_the_same_however_little_is_held(steps in vec(step(), 1..60), held in 0..3000_usize) {
-        let (mut rows, mut machine) = (Pending::new(&Nothing).apart_from(100), Machine::load(&Nothing).unwrap());
-        for step in steps {
-            match step {
-                Step::Put(key, value) => run(&mut machine, &mut rows, put(key, value)),
-                Step::Delete(key) => run(&mut machine, &mut rows, delete(key)),
-                Step::Compact if machine.revision() > machine.compacted() => {
+    fn export_does_not_depend_on_the_memory_limit(steps in vec(action(), 1..60), held in 0..3000_usize) {
+        let (mut rows, mut machine) = (Pending::new(&EmptyView).apart_from(100), Machine::load(&EmptyView).unwrap());
+        for action in steps {
+            match action {
+                Action::Put(key, value) => run(&mut machine, &mut rows, put(key, value)),
+                Action::Delete(key) => run(&mut machine, &mut rows, delete(key)),
+                Action::Compact if machine.revision() > machine.compacted() => {
                     let revision = machine.revision();
                     run(&mut machine, &mut rows, compact(revision));
                 }
-                Step::Compact => {}
-                Step::Sweep(most) => {
+                Action::Compact => {}
+                Action::Sweep(most) => {
                     rows.sweep(most).unwrap();
                 }
             }
