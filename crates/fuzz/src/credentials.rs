@@ -1,4 +1,4 @@
-//! By what clients say who they are: certificates, requests for them, and tokens.
+//! Fuzz targets for credentials: certificates, certificate signing requests and tokens.
 
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
@@ -14,7 +14,7 @@ use tricorn_registry::Continuation;
 const NOW: Duration = Duration::from_secs(1_800_000_000);
 const DAY: Duration = Duration::from_hours(24);
 const ISSUER: &str = "https://issuer.example";
-/// A request as openssl makes it, of an elliptic key for a name and an organization.
+/// A certificate signing request from openssl, for an EC key with a common name and an organization.
 const REQUEST: &str = "
 MIHhMIGJAgEAMCcxFDASBgNVBAoMC2NvbmZvcm1hbmNlMQ8wDQYDVQQDDAZ3YWxr
 ZXIwWTATBgcqhkjOPQIBBggqhkjOPQMBBwNCAATX73nN5pDhtG732pBOos9xbM7q
@@ -30,13 +30,13 @@ static SIGNER: LazyLock<Option<(ServiceAccountKey, Verifier)>> = LazyLock::new(|
     Some((key, verifier))
 });
 
-/// What a PEM document holds.
+/// Decodes a PEM document to DER.
 fn contents(pem: &str) -> Result<Vec<u8>> {
     let text: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
     STANDARD.decode(text).context("read a seed")
 }
 
-/// Certificates of an authority and of a server, a request for one, and a public key.
+/// Seeds: a CA certificate, a server certificate, a signing request and a public key.
 pub fn certificates() -> Result<Vec<Vec<u8>>> {
     let authority = AUTHORITY.as_ref().context("make an authority")?;
     let profile = Profile::server("server", vec!["a.example".to_owned(), "10.0.0.1".to_owned()], DAY);
@@ -45,22 +45,22 @@ pub fn certificates() -> Result<Vec<Vec<u8>>> {
     [authority.certificate_pem(), &server.certificate_pem, REQUEST, &key.public_pem()].into_iter().map(contents).collect()
 }
 
-/// Reads bytes as each of them.
+/// Parses the bytes as each of those.
 pub fn certificate(bytes: &[u8]) -> bool {
     let text = STANDARD.encode(bytes);
     let pem = |what: &str| format!("-----BEGIN {what}-----\n{text}\n-----END {what}-----\n");
     let now = SystemTime::UNIX_EPOCH + NOW;
     let signed = AUTHORITY.as_ref().map(|authority| authority.sign_request(&pem("CERTIFICATE REQUEST"), Usage::Client, now, DAY));
-    let taken = [
+    let accepted = [
         signed.is_some_and(|signed| signed.is_ok()),
         subject(bytes).is_ok(),
         certificate_info(&pem("CERTIFICATE")).is_ok(),
         public_key_from_pem(&pem("PUBLIC KEY")).is_ok(),
     ];
-    taken.contains(&true)
+    accepted.contains(&true)
 }
 
-/// Tokens of a service account, of a node that joins, and of a list's next page.
+/// Seeds: a service account token, a join token and a list's continue token.
 pub fn tokens() -> Result<Vec<Vec<u8>>> {
     let (key, _) = SIGNER.as_ref().context("make a key")?;
     let seconds = i64::try_from((NOW + DAY).as_secs())?;
@@ -70,11 +70,11 @@ pub fn tokens() -> Result<Vec<Vec<u8>>> {
     Ok([key.sign(&claims)?, join.to_string(), page.encode()].map(String::into_bytes).to_vec())
 }
 
-/// Reads a text as each of them.
+/// Parses the text as each of those.
 pub fn token(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
     let now = i64::try_from(NOW.as_secs()).unwrap_or_default();
     let account = SIGNER.as_ref().map(|(_, verifier)| verifier.verify(text, now, &["a".to_owned()]));
-    let taken = [account.is_some_and(|claims| claims.is_ok()), text.parse::<JoinToken>().is_ok(), Continuation::decode(text).is_ok()];
-    taken.contains(&true)
+    let accepted = [account.is_some_and(|claims| claims.is_ok()), text.parse::<JoinToken>().is_ok(), Continuation::decode(text).is_ok()];
+    accepted.contains(&true)
 }

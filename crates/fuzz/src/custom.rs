@@ -1,4 +1,4 @@
-//! Kinds that users define, from the schema to what is applied to an object.
+//! The fuzz target for custom resources: a CRD schema, an object, and a server-side apply on it.
 
 use std::sync::LazyLock;
 
@@ -32,7 +32,7 @@ pub fn seeds() -> Result<Vec<Vec<u8>>> {
     Ok(vec![serde_json::to_vec(&json!([schema, object, applied])).context("write a seed")?])
 }
 
-/// The definition of a kind with this schema; `None` if it is refused.
+/// A validated CRD with this schema, or `None` if it is rejected.
 fn defined(schema: &Value) -> Option<Value> {
     let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}});
     let mut definition = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": KIND, "metadata": {"name": "things.example.com"}, "spec": {
@@ -47,7 +47,7 @@ fn defined(schema: &Value) -> Option<Value> {
     kinds::validate_create(GROUP, KIND, false, &definition).is_empty().then_some(definition)
 }
 
-/// Defines the kind, and does with the object what the API server does, in the same order.
+/// Creates the CRD, then runs the object through the API server's steps in their order.
 pub fn read(bytes: &[u8]) -> bool {
     let Ok([schema, mut object, applied]) = serde_json::from_slice::<[Value; 3]>(bytes) else { return false };
     let Some(mut definition) = defined(&schema) else { return false };

@@ -1,20 +1,20 @@
-//! Bytes that nobody meant: every reader of bytes from outside is a [`Target`], given what it would be given in good faith, changed at random.
-//! It must answer, soon, with a value or an error: a panic, a hang, or memory without bound is a defect.
+//! Fuzzing. Every parser of untrusted input is a [`Target`], which is fed random mutations of valid input. It must return a value or an
+//! error promptly: a panic, a hang or unbounded memory use is a defect. No other crate may depend on this one.
 //!
-//! The corpus is made anew for each run, by the writers of those bytes: the seeds. An input that turns out to be a defect belongs in
-//! `corpus/TARGET/`. The tests [`play`] those, and then some random changes of the seeds, the same in every run. `make fuzz` looks for new
-//! defects: with libFuzzer, which goes on from each input that has reached something new, and with checks for overflows.
+//! The seed corpus is generated for each run by the code that writes these formats. An input that exposed a defect belongs in
+//! `corpus/TARGET/`. The tests [`run`] those inputs and then a fixed sequence of mutations. `make fuzz` searches for new defects with
+//! coverage-guided libFuzzer and overflow checks.
 
+mod commands;
 mod credentials;
 mod custom;
-mod door;
-mod history;
+mod etcd_api;
 mod kinds;
 mod memory;
 mod mutate;
-mod play;
+mod run;
 mod seeds;
 mod targets;
 
-pub use play::{Outcome, judge, play};
+pub use run::{Outcome, run, run_input};
 pub use targets::{TARGETS, Target};

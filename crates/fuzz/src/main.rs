@@ -1,4 +1,4 @@
-//! Hands one target to libFuzzer, which is guided by what each input reaches. `deploy/fuzz` builds this, and runs it for each of them.
+//! Runs one target under coverage-guided libFuzzer. `deploy/fuzz` builds this binary and runs it for every target.
 
 use std::ffi::{CString, c_char, c_int};
 use std::path::PathBuf;
@@ -6,20 +6,20 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use tricorn_fuzz::{TARGETS, Target, judge};
+use tricorn_fuzz::{TARGETS, Target, run_input};
 
-/// Gives a reader of bytes what nobody meant it to read.
+/// Fuzzes one of Tricorn's parsers with libFuzzer.
 #[derive(Parser)]
 #[command(
     after_help = "Examples:\n  tricorn-fuzz\n  tricorn-fuzz snapshot --corpus found -- -max_total_time=60\n  tricorn-fuzz snapshot -- FILE"
 )]
 struct Args {
-    /// Which reader; without one, all are listed
+    /// The fuzz target; omit it to list all targets
     target: Option<String>,
-    /// Where the seeds are put, and the inputs that reach something new
+    /// Directory for the seeds and for inputs that reach new code
     #[arg(long)]
     corpus: Option<PathBuf>,
-    /// For libFuzzer: its flags, or inputs to be played again
+    /// Flags for libFuzzer, or input files to replay
     #[arg(last = true)]
     rest: Vec<String>,
 }
@@ -34,11 +34,11 @@ unsafe extern "C" {
 static TARGET: OnceLock<&Target> = OnceLock::new();
 
 extern "C" fn one(bytes: *const u8, length: usize) -> c_int {
-    // SAFETY: libFuzzer lends so many bytes for the time of the call.
+    // SAFETY: libFuzzer guarantees that `length` bytes are readable during the call.
     let input = if length == 0 { &[] } else { unsafe { std::slice::from_raw_parts(bytes, length) } };
-    if let Some(Err(defect)) = TARGET.get().map(|target| judge(target, input)) {
+    if let Some(Err(defect)) = TARGET.get().map(|target| run_input(target, input)) {
         eprintln!("defect: {defect}");
-        // At this libFuzzer keeps the input.
+        // The abort makes libFuzzer save the input.
         std::process::abort();
     }
     0
@@ -52,18 +52,19 @@ fn main() -> Result<()> {
         return Ok(());
     };
     let target = TARGETS.iter().find(|target| target.name == name);
-    let target = target.with_context(|| format!("there is no target {name}: tricorn-fuzz alone lists them"))?;
+    let target = target.with_context(|| format!("unknown target {name}: run tricorn-fuzz without arguments to list the targets"))?;
     TARGET.get_or_init(|| target);
     if let Some(dir) = &args.corpus {
-        std::fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
+        std::fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
         for (number, seed) in (target.seeds)()?.into_iter().enumerate() {
-            std::fs::write(dir.join(format!("seed-{number}")), seed).with_context(|| format!("write into {}", dir.display()))?;
+            std::fs::write(dir.join(format!("seed-{number}")), seed)
+                .with_context(|| format!("failed to write a seed to {}", dir.display()))?;
         }
     }
     let corpus = args.corpus.map(|dir| dir.display().to_string());
     let words = [name].into_iter().chain(corpus).chain(args.rest).map(CString::new).collect::<Result<Vec<_>, _>>()?;
     let pointers: Vec<_> = words.iter().map(|word| word.as_ptr()).chain([std::ptr::null()]).collect();
     let (mut count, mut arguments) = (c_int::try_from(words.len())?, pointers.as_ptr());
-    // SAFETY: they are as those of a C program's `main`, and outlive the call.
+    // SAFETY: the arguments have the form of C's argc and argv, and outlive the call.
     std::process::exit(unsafe { LLVMFuzzerRunDriver(&raw mut count, &raw mut arguments, one) })
 }

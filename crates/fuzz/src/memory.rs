@@ -1,21 +1,21 @@
-//! How much memory a reader takes. What is asked for counts, whether it is ever touched or not: who asks for as much as a length says that
-//! came from outside is found out too.
+//! Measures a target's peak memory use. It counts requested bytes even if they are never touched, which catches code that allocates
+//! according to an untrusted length.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 thread_local! {
-    /// Bytes that this thread has taken, less those that it has given back.
-    static HELD: Cell<isize> = const { Cell::new(0) };
-    /// The most that it has held since somebody began to measure.
-    static MOST: Cell<isize> = const { Cell::new(0) };
+    /// Bytes that this thread has allocated, minus those that it has freed.
+    static ALLOCATED_BYTES: Cell<isize> = const { Cell::new(0) };
+    /// The peak of that since the measurement started.
+    static PEAK_BYTES: Cell<isize> = const { Cell::new(0) };
 }
 
-/// The system's allocator, and a count of what goes through it.
-struct Counted;
+/// The system allocator with byte counting.
+struct CountingAllocator;
 
 #[global_allocator]
-static ALLOCATOR: Counted = Counted;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 /// No layout is larger than an `isize`.
 fn bytes(size: usize) -> isize {
@@ -23,42 +23,42 @@ fn bytes(size: usize) -> isize {
 }
 
 fn count(change: isize) {
-    let held = HELD.get().saturating_add(change);
-    HELD.set(held);
-    MOST.set(MOST.get().max(held));
+    let allocated = ALLOCATED_BYTES.get().saturating_add(change);
+    ALLOCATED_BYTES.set(allocated);
+    PEAK_BYTES.set(PEAK_BYTES.get().max(allocated));
 }
 
-// SAFETY: all of it is the system's allocator's work, which is handed what the caller hands in.
-unsafe impl GlobalAlloc for Counted {
+// SAFETY: every method forwards its arguments unchanged to the system allocator.
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(bytes(layout.size()));
-        // SAFETY: the caller's promise.
+        // SAFETY: guaranteed by the caller.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         count(bytes(layout.size()));
-        // SAFETY: the caller's promise.
+        // SAFETY: guaranteed by the caller.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, old: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         count(bytes(size) - bytes(layout.size()));
-        // SAFETY: the caller's promise.
+        // SAFETY: guaranteed by the caller.
         unsafe { System.realloc(old, layout, size) }
     }
 
     unsafe fn dealloc(&self, old: *mut u8, layout: Layout) {
         count(-bytes(layout.size()));
-        // SAFETY: the caller's promise.
+        // SAFETY: guaranteed by the caller.
         unsafe { System.dealloc(old, layout) }
     }
 }
 
-/// What `work` comes to, and how many bytes this thread held for it at most.
+/// Runs `work`. Returns its result and the peak bytes that this thread allocated for it.
 pub(crate) fn measured<T>(work: impl FnOnce() -> T) -> (T, usize) {
-    let before = HELD.get();
-    MOST.set(before);
+    let before = ALLOCATED_BYTES.get();
+    PEAK_BYTES.set(before);
     let done = work();
-    (done, usize::try_from(MOST.get() - before).unwrap_or(0))
+    (done, usize::try_from(PEAK_BYTES.get() - before).unwrap_or(0))
 }

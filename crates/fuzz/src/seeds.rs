@@ -1,4 +1,4 @@
-//! Bytes that readers take for good.
+//! Valid inputs, from which the fuzzer starts.
 
 use std::path::Path;
 use std::process::{Command as Process, Stdio};
@@ -41,7 +41,7 @@ fn txn(depth: usize) -> TxnRequest {
     TxnRequest { compare: vec![compare], failure: success.clone(), success }
 }
 
-/// Operations of every kind that needs no other before it.
+/// One operation of every kind that does not depend on an earlier one.
 pub fn operations() -> Vec<Op> {
     vec![
         Op::Put(put()),
@@ -72,7 +72,7 @@ pub fn snapshots() -> Result<Vec<Vec<u8>>> {
     Ok(vec![small_store(Store::snapshot)?])
 }
 
-/// A store with some keys, in one of the forms in which it is saved.
+/// Starts a store, puts some keys, and returns what `save` streams from it.
 fn small_store(save: impl AsyncFnOnce(&Store) -> tricorn_store::Result<SnapshotStream>) -> Result<Vec<u8>> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().context("start a runtime")?;
     runtime.block_on(async {
@@ -93,7 +93,7 @@ fn small_store(save: impl AsyncFnOnce(&Store) -> tricorn_store::Result<SnapshotS
 /// The number of the first file of a log.
 pub const LOG_FILE: u32 = 1;
 
-/// The file of a log with entries, a vote, and a part that has been cut off again.
+/// A log file with entries, a vote and a truncation.
 pub fn log_files() -> Result<Vec<Vec<u8>>> {
     let dir = tempfile::tempdir().context("make a directory for a log")?;
     let log = RocksDisk::at(dir.path()).open("raft", Purpose::Log)?;
@@ -121,7 +121,7 @@ pub fn etcd_log(records: impl Iterator<Item = takeover::Record>) -> Vec<u8> {
     file
 }
 
-/// One with a member and a put.
+/// An etcd log file that adds a member and puts a key.
 pub fn etcd_logs() -> Result<Vec<Vec<u8>>> {
     use takeover::{ConfChange, Entry, InternalRaftRequest, entry, internal_raft_request, record};
     let member = ConfChange { kind: 0, member_id: 7, context: r#"{"peerURLs":["http://a:2380"],"isLearner":false}"#.into() };
@@ -136,17 +136,17 @@ pub fn etcd_logs() -> Result<Vec<Vec<u8>>> {
     Ok(vec![etcd_log(records.map(|(kind, data)| takeover::Record { kind: kind.into(), crc: 0, data: data.into() }))])
 }
 
-/// A database with keys as we write it; and that of an etcd that has just been started, where there is an etcd.
+/// A database in etcd's format as Tricorn exports it, and that of a freshly started etcd if one is installed.
 pub fn etcd_snapshots() -> Result<Vec<Vec<u8>>> {
     let mut ours = small_store(Store::database)?;
-    // Without its checksum, which no change would pass.
+    // Drop the trailing checksum, which would reject every mutation.
     ours.truncate(ours.len().saturating_sub(32));
     let mut seeds = vec![ours];
     let program = Path::new("/usr/bin/etcd");
     if program.exists() {
         seeds.extend(etcd_database(program)?);
     } else {
-        eprintln!("there is no etcd on this machine (package etcd-server): its snapshots are not among the seeds");
+        eprintln!("etcd is not installed (package etcd-server), so its snapshots are not among the seeds");
     }
     Ok(seeds)
 }
@@ -167,14 +167,14 @@ fn etcd_database(program: &Path) -> Result<Option<Vec<u8>>> {
     let file = dir.path().join("member/snap/db");
     let deadline = Instant::now() + Duration::from_secs(10);
     let mut found = None;
-    // Its first writes are there once it has elected itself.
+    // Its first writes appear once it has elected itself.
     while Instant::now() < deadline && found.is_none() {
         std::thread::sleep(Duration::from_millis(200));
         found = std::fs::read(&file).ok().filter(|bytes| bytes.windows(7).any(|piece| piece == b"members"));
     }
-    etcd.kill().context("end etcd")?;
+    etcd.kill().context("kill etcd")?;
     etcd.wait().context("wait for etcd")?;
-    // What lies behind the used pages is nothing.
+    // The rest of the file is unused pages.
     Ok(found.map(|mut bytes| {
         bytes.truncate(48 << 10);
         bytes
@@ -224,7 +224,7 @@ pub fn yamls() -> Result<Vec<Vec<u8>>> {
     Ok(vec![block.into(), POD.into()])
 }
 
-/// Objects in CBOR: in the lengths that encoders choose, and in indefinite ones.
+/// Objects in CBOR, with definite and with indefinite lengths.
 pub fn cbors() -> Result<Vec<Vec<u8>>> {
     let definite = b"\xd9\xd9\xf7\xa3\x44kind\x49ConfigMap\x44data\xa1\x41a\x62bc\x44list\x85\x01\x38\x63\xf9\x3e\x00\xf5\xf6";
     let indefinite =
@@ -232,7 +232,7 @@ pub fn cbors() -> Result<Vec<Vec<u8>>> {
     Ok(vec![definite.to_vec(), indefinite.to_vec()])
 }
 
-/// An object, and what is to be done to it.
+/// Pairs of an object and a patch.
 pub fn patches() -> Result<Vec<Vec<u8>>> {
     let pod = json!({
         "apiVersion": "v1", "kind": "Pod",

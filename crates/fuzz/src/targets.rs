@@ -1,4 +1,4 @@
-//! Who reads bytes from outside.
+//! The list of fuzz targets, and those that need no module of their own.
 
 use std::fmt::Display;
 use std::io::{Seek, SeekFrom, Write};
@@ -21,19 +21,19 @@ use tricorn_store::{
     Disk, InitialMember, MemoryDisk, Purpose, RestoreConfig, inspect, inspect_etcd, inspect_etcd_log, inspect_log, is_etcd, restore_etcd,
 };
 
-use crate::{credentials, custom, door, history, kinds, seeds};
+use crate::{commands, credentials, custom, etcd_api, kinds, seeds};
 
-/// A reader of bytes.
+/// A parser under test.
 pub struct Target {
     /// Its name.
     pub name: &'static str,
-    /// Bytes that it takes for good.
+    /// Generates valid inputs.
     pub seeds: fn() -> Result<Vec<Vec<u8>>>,
-    /// Reads; whether the bytes were taken.
+    /// Parses an input. Returns whether it was accepted.
     pub read: fn(&[u8]) -> bool,
 }
 
-/// All of them.
+/// All targets.
 pub const TARGETS: &[Target] = &[
     Target { name: "snapshot", seeds: seeds::snapshots, read: |bytes| inspect(bytes).is_ok() },
     Target { name: "snapshot-rows", seeds: seeds::snapshots, read: snapshot_rows },
@@ -41,10 +41,10 @@ pub const TARGETS: &[Target] = &[
     Target { name: "etcd-log", seeds: seeds::etcd_logs, read: etcd_log },
     Target { name: "log-file", seeds: seeds::log_files, read: |bytes| inspect_log(seeds::LOG_FILE, bytes).is_ok() },
     Target { name: "log-batches", seeds: seeds::log_files, read: log_batches },
-    Target { name: "commands", seeds: history::seeds, read: history::read },
+    Target { name: "commands", seeds: commands::seeds, read: commands::read },
     Target { name: "etcd-requests", seeds: seeds::requests, read: requests },
-    Target { name: "etcd-json", seeds: door::jsons, read: door::json },
-    Target { name: "grpc-frames", seeds: door::bodies, read: door::frames },
+    Target { name: "etcd-json", seeds: etcd_api::jsons, read: etcd_api::json },
+    Target { name: "grpc-frames", seeds: etcd_api::bodies, read: etcd_api::frames },
     Target { name: "kubernetes-protobuf", seeds: seeds::protobufs, read: |bytes| protobuf::decode(bytes).is_ok() },
     Target { name: "json", seeds: seeds::jsons, read: |bytes| document("application/json", bytes) },
     Target { name: "yaml", seeds: seeds::yamls, read: |bytes| document("application/yaml", bytes) },
@@ -58,8 +58,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "words", seeds: seeds::words, read: words },
 ];
 
-/// What a member makes of a snapshot whose checksum is right, whatever it was made of: all that it reads when it takes over the state, and
-/// what it answers from there.
+/// Loads a snapshot's rows as if its checksum were valid, then reads everything that a member reads after installing it.
 fn snapshot_rows(bytes: &[u8]) -> bool {
     let Some(rows) = rows(bytes) else { return false };
     let Ok(engine) = MemoryDisk::default().open("state", Purpose::State) else { return false };
@@ -79,13 +78,13 @@ fn snapshot_rows(bytes: &[u8]) -> bool {
     !read.contains(&false)
 }
 
-/// The rows of a snapshot, as far as one can be told from the next.
+/// The rows of a snapshot, up to the first that cannot be framed.
 fn rows(snapshot: &[u8]) -> Option<Vec<Change>> {
     let (head, rest) = snapshot.split_at_checked(32)?;
     let length = |bytes: &[u8]| usize::try_from(u32::from_be_bytes(bytes.try_into().ok()?)).ok();
     let mut rest = rest.get(length(head.get(28..)?)?..)?;
     let mut rows = Vec::new();
-    // Behind the last row comes a zero.
+    // A zero tag follows the last row.
     while let Some((tag, row)) = rest.split_first()
         && let Some(table) = usize::from(*tag).checked_sub(1).and_then(|number| Table::ALL.get(number))
     {
@@ -113,7 +112,7 @@ fn etcd_snapshot(bytes: &[u8]) -> bool {
     written.is_ok() && is_etcd(&file).is_ok_and(|is| is) && inspect_etcd(&file, true).is_ok() && restore_etcd(&file, true, config).is_ok()
 }
 
-/// A file of etcd's log: as it is, and with the right checksums, whatever its records hold.
+/// Parses an etcd log file twice: as it is, and with corrected checksums so that mutated records are reached.
 fn etcd_log(bytes: &[u8]) -> bool {
     let mut rest = bytes;
     let records = std::iter::from_fn(|| {
@@ -125,7 +124,7 @@ fn etcd_log(bytes: &[u8]) -> bool {
     [inspect_etcd_log(bytes), inspect_etcd_log(&seeds::etcd_log(records))].iter().any(Result::is_ok)
 }
 
-/// A log file whose batches have the right checksums, whatever is in them. `store/src/engine/wal/record.rs` says how they lie.
+/// Parses a log file after correcting its batch checksums. The layout is that of the store's write-ahead log.
 fn log_batches(bytes: &[u8]) -> bool {
     let (mut bytes, mut at) = (bytes.to_vec(), 24);
     while let Some((head, rest)) = bytes.get_mut(at..).and_then(|batch| batch.split_first_chunk_mut::<16>())
@@ -138,7 +137,7 @@ fn log_batches(bytes: &[u8]) -> bool {
     inspect_log(seeds::LOG_FILE, &bytes).is_ok()
 }
 
-/// What a client asks for: read, and answered from an empty state.
+/// Decodes a request, and serves it from an empty state if it is a Range.
 fn requests(bytes: &[u8]) -> bool {
     let bytes = Bytes::copy_from_slice(bytes);
     let watch = WatchRequest::decode(bytes.clone()).is_ok();
@@ -149,7 +148,7 @@ fn requests(bytes: &[u8]) -> bool {
     tricorn_mvcc::check_range(&range).is_ok() && Reader::open(view.as_ref()).and_then(|reader| reader.range(&range)).is_ok()
 }
 
-/// The body of a request. What is stored of it is JSON, and must say the same.
+/// Parses a request body. It is stored as JSON, so it must survive a JSON round trip.
 fn document(content_type: &str, bytes: &[u8]) -> bool {
     let Ok(value) = read_object(content_type, bytes) else { return false };
     if tricorn_meta::json::unreadable(&value).is_none() {
@@ -162,7 +161,7 @@ fn pods() -> Option<Node<'static>> {
     catalog().resource("", "v1", "pods").and_then(Resource::schema)
 }
 
-/// A pair of documents: what is there, and what is to be done to it.
+/// Parses an object and a patch.
 fn pair(bytes: &[u8]) -> Option<(Value, Value)> {
     let Value::Array(pair) = serde_json::from_slice(bytes).ok()? else { return None };
     let [target, patch] = <[Value; 2]>::try_from(pair).ok()?;
@@ -186,7 +185,7 @@ fn patch(bytes: &[u8]) -> bool {
 fn applied(bytes: &[u8]) -> bool {
     let (Some(node), Some((target, patch))) = (pods(), pair(bytes)) else { return false };
     let Ok(once) = apply(node, Some(&target), &patch, &writer(), true) else { return false };
-    // An object that nobody owns anything of is taken for one from before fields had owners.
+    // An object without managedFields is treated as older than server-side apply, so a second apply may differ.
     if once["metadata"].get("managedFields").is_some() {
         assert_eq!(apply(node, Some(&once), &patch, &writer(), false).as_ref(), Ok(&once), "a second apply changes nothing");
     }
@@ -198,21 +197,21 @@ fn writer() -> Writer<'static> {
     Writer { manager: "fuzz", api_version: "v1", time: "2026-01-01T00:00:00Z", subresource: "", builtin: true, reset: &RESET }
 }
 
-/// Selectors, quantities and times, as they stand in queries and objects.
+/// Parses the text as a selector, quantity, timestamp and continue token.
 fn words(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
-    let taken = [
-        is_read_again(text, LabelSelector::parse),
-        is_read_again(text, FieldSelector::parse),
-        is_read_again(text, str::parse::<Quantity>),
-        Timestamp::parse(text).map(Timestamp::rfc3339).is_some_and(|plain| is_read_again(&plain, |text| Timestamp::parse(text).ok_or(()))),
+    let accepted = [
+        round_trips(text, LabelSelector::parse),
+        round_trips(text, FieldSelector::parse),
+        round_trips(text, str::parse::<Quantity>),
+        Timestamp::parse(text).map(Timestamp::rfc3339).is_some_and(|plain| round_trips(&plain, |text| Timestamp::parse(text).ok_or(()))),
         Continuation::decode(text).is_ok(),
     ];
-    taken.contains(&true)
+    accepted.contains(&true)
 }
 
-/// Whether a text is taken. If so, it is written so that it is taken again, with the same meaning.
-fn is_read_again<T: Display + PartialEq, E>(text: &str, parse: impl Fn(&str) -> Result<T, E>) -> bool {
+/// Whether the text parses. If it does, its formatted form must parse to the same value.
+fn round_trips<T: Display + PartialEq, E>(text: &str, parse: impl Fn(&str) -> Result<T, E>) -> bool {
     let Ok(read) = parse(text) else { return false };
     assert!(parse(&read.to_string()).is_ok_and(|again| again == read), "{text:?} is written as {read}");
     true

@@ -1,7 +1,7 @@
-//! A member's disk: the store's own memory disk, with faults, and with an eye on everything that is written.
+//! A member's simulated disk: the store's in-memory disk with fault injection. It reports every relevant write to the checker.
 
+use crate::checker::Checker;
 use crate::event::{Event, LogRow};
-use crate::tower::Tower;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
@@ -12,48 +12,48 @@ use tricorn_mvcc::{Change, Cursor, Error, Result, Table, View};
 use tricorn_proto::peer;
 use tricorn_store::{Disk, Engine, MemoryDisk, Purpose, Steps};
 
-/// What is said of damaged rows.
-const DAMAGE: &str = "simulated: block checksum mismatch";
+/// The error text for corrupt data.
+const CORRUPTION_ERROR: &str = "simulated: block checksum mismatch";
 
 /// The engine that holds the Raft log.
 const LOG: &str = "raft";
 /// The file that names the engine that holds the state.
 const CURRENT: &str = "state.current";
-/// The file in which a member notes that its state is damaged.
-const NOTED: &str = "damaged";
-/// The file that says that the log counts for nothing.
-const LOST: &str = "raft.lost";
+/// The marker file that a member writes when it finds corruption.
+const CORRUPTION_MARKER: &str = "damaged";
+/// The marker file that says that the log is lost.
+const LOG_LOST_MARKER: &str = "raft.lost";
 const VOTE: &[u8] = b"vote";
 const PURGED: &[u8] = b"purged";
 const POSITION: &[u8] = b"raft";
 
-/// What is to go wrong.
+/// The faults injected into a disk.
 #[derive(Default)]
 struct Faults {
     /// Synced writes until one fails; 0 for never.
     fail_sync_in: u64,
-    /// What could not be synced is not there afterwards.
+    /// Whether a write whose fsync fails is lost.
     loses_failed: bool,
-    damage: Damage,
+    corruption: Corruption,
 }
 
-/// Checksums that do not match. No crash takes that away.
+/// Injected corruption. It persists across crashes.
 #[derive(Clone, Default)]
-struct Damage {
-    /// The engine of a state, and whether only a scrub finds it there.
+struct Corruption {
+    /// The corrupt state engine, and whether only a scrub detects it.
     state: Option<(String, bool)>,
-    /// The last entry of the log that lies in a damaged file. A scrub finds that, and a start does.
+    /// The last log entry in a corrupt file. A scrub or a restart detects it.
     log: Option<u64>,
-    /// There has been some.
+    /// Whether any corruption was ever injected.
     ever: bool,
 }
 
 struct Inner {
     memory: MemoryDisk,
     faults: Mutex<Faults>,
-    tower: Arc<Tower>,
+    checker: Arc<Checker>,
     member: usize,
-    /// How far each engine says that it has been applied.
+    /// The applied position last written to each engine.
     positions: Mutex<BTreeMap<String, peer::SnapshotMeta>>,
 }
 
@@ -66,32 +66,32 @@ pub struct SimDisk {
 impl SimDisk {
     /// An empty one.
     #[must_use]
-    pub fn new(member: usize, tower: Arc<Tower>) -> Self {
-        Self::on(MemoryDisk::default(), member, tower)
+    pub fn new(member: usize, checker: Arc<Checker>) -> Self {
+        Self::on(MemoryDisk::default(), member, checker)
     }
 
-    fn on(memory: MemoryDisk, member: usize, tower: Arc<Tower>) -> Self {
-        let inner = Inner { memory, faults: Mutex::default(), tower, member, positions: Mutex::default() };
+    fn on(memory: MemoryDisk, member: usize, checker: Arc<Checker>) -> Self {
+        let inner = Inner { memory, faults: Mutex::default(), checker, member, positions: Mutex::default() };
         Self { inner: Arc::new(inner) }
     }
 
-    /// What a power cut leaves: everything synced, and of the rest as many writes as `keep` says.
+    /// The disk after a power loss: everything synced, and as many unsynced writes as `keep` returns.
     #[must_use]
     pub fn crash(&self, keep: impl FnMut(&str, usize) -> usize) -> Self {
         let inner = &self.inner;
-        let left = Self::on(inner.memory.crash_keeping(keep), inner.member, inner.tower.clone());
-        left.inner.faults.lock().damage.clone_from(&inner.faults.lock().damage);
+        let left = Self::on(inner.memory.crash_keeping(keep), inner.member, inner.checker.clone());
+        left.inner.faults.lock().corruption.clone_from(&inner.faults.lock().corruption);
         left
     }
 
-    /// Index and term of every entry that a log begun here would find, behind what has been purged.
+    /// Index and term of every entry that a restart would find, starting with the last purged one.
     #[must_use]
     pub fn log(&self) -> Vec<(u64, u64)> {
         self.read_log().unwrap_or_default()
     }
 
     fn read_log(&self) -> Option<Vec<(u64, u64)>> {
-        // To open one that is not there would make it.
+        // Opening a missing engine would create it.
         if !self.inner.memory.engines().ok()?.iter().any(|name| name == LOG) {
             return None;
         }
@@ -108,53 +108,53 @@ impl SimDisk {
         Some(found)
     }
 
-    /// Has a synced write fail, after so many that succeed, or none; what was to be written is lost with it, or not.
+    /// Makes an fsync fail after `writes` successful ones, or never. With `loses`, the failed write is lost.
     pub fn fail_sync_in(&self, writes: Option<u64>, loses: bool) {
         let mut faults = self.inner.faults.lock();
         faults.fail_sync_in = writes.map_or(0, |writes| writes + 1);
         faults.loses_failed = loses;
     }
 
-    /// Damages the files of the log.
-    pub fn damage_log(&self) {
+    /// Corrupts the log's files.
+    pub fn corrupt_log(&self) {
         let last = self.log().last().map(|(index, _)| *index);
-        self.inner.faults.lock().damage = Damage { log: last, state: None, ever: true };
+        self.inner.faults.lock().corruption = Corruption { log: last, state: None, ever: true };
     }
 
-    /// Damages the rows of the state that is in use, if there is one.
-    pub fn damage_state(&self, is_hidden: bool) {
+    /// Corrupts the current state, if there is one. Only a scrub detects hidden corruption.
+    pub fn corrupt_state(&self, is_hidden: bool) {
         let state = self.inner.current().map(|engine| (engine, is_hidden));
-        self.inner.faults.lock().damage = Damage { state, log: None, ever: true };
+        self.inner.faults.lock().corruption = Corruption { state, log: None, ever: true };
     }
 
-    /// Whether the state that is in use is damaged, or the log is.
+    /// Whether the current state is corrupt, or the log is corrupt or lost.
     #[must_use]
-    pub fn is_rotten(&self) -> bool {
-        let is_lost = self.inner.memory.read(LOST).is_ok_and(|file| file.is_some());
-        is_lost || self.inner.is_damaged(LOG) || self.inner.current().is_some_and(|engine| self.inner.is_damaged(&engine))
+    pub fn is_corrupt(&self) -> bool {
+        let is_lost = self.inner.memory.read(LOG_LOST_MARKER).is_ok_and(|file| file.is_some());
+        is_lost || self.inner.is_engine_corrupt(LOG) || self.inner.current().is_some_and(|engine| self.inner.is_engine_corrupt(&engine))
     }
 }
 
 impl Inner {
     /// The engine that holds the state.
     fn current(&self) -> Option<String> {
-        Some(named(&self.memory.read(CURRENT).ok()??).to_owned())
+        Some(engine_name(&self.memory.read(CURRENT).ok()??).to_owned())
     }
 
-    fn is_damaged(&self, engine: &str) -> bool {
-        let damage = &self.faults.lock().damage;
-        if engine == LOG { damage.log.is_some() } else { damage.state.as_ref().is_some_and(|(name, _)| name == engine) }
+    fn is_engine_corrupt(&self, engine: &str) -> bool {
+        let corruption = &self.faults.lock().corruption;
+        if engine == LOG { corruption.log.is_some() } else { corruption.state.as_ref().is_some_and(|(name, _)| name == engine) }
     }
 }
 
-fn damaged() -> io::Error {
-    Error::State(DAMAGE.into()).into()
+fn corruption_error() -> io::Error {
+    Error::State(CORRUPTION_ERROR.into()).into()
 }
 
 impl Disk for SimDisk {
     fn open(&self, name: &str, purpose: Purpose) -> io::Result<Arc<dyn Engine>> {
-        if name == LOG && self.inner.is_damaged(LOG) {
-            return Err(damaged());
+        if name == LOG && self.inner.is_engine_corrupt(LOG) {
+            return Err(corruption_error());
         }
         let engine = self.inner.memory.open(name, purpose)?;
         Ok(Arc::new(SimEngine { name: name.to_owned(), engine, disk: self.inner.clone() }))
@@ -162,8 +162,8 @@ impl Disk for SimDisk {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         if name == LOG {
-            self.inner.faults.lock().damage.log = None;
-            self.inner.tower.see(&Event::Forgot { member: self.inner.member });
+            self.inner.faults.lock().corruption.log = None;
+            self.inner.checker.observe(&Event::LogRemoved { member: self.inner.member });
         }
         self.inner.memory.remove(name)
     }
@@ -178,16 +178,16 @@ impl Disk for SimDisk {
 
     fn replace(&self, file: &str, content: &[u8]) -> io::Result<()> {
         self.inner.memory.replace(file, content)?;
-        if file == NOTED && !content.is_empty() {
-            // Else a member that loses what it has synced would be mended, and nobody would know.
-            let how = || format!("s{} notes: {}", self.inner.member, String::from_utf8_lossy(content));
-            let was_damaged = self.inner.faults.lock().damage.ever;
-            self.inner.tower.check(was_damaged, "only damage is mended", how);
+        if file == CORRUPTION_MARKER && !content.is_empty() {
+            // Otherwise a member that loses synced data would be repaired, which would hide the bug.
+            let detail = || format!("s{} wrote a corruption marker: {}", self.inner.member, String::from_utf8_lossy(content));
+            let was_corrupted = self.inner.faults.lock().corruption.ever;
+            self.inner.checker.check(was_corrupted, "only corruption is repaired", detail);
         }
         if file == CURRENT {
-            let position = self.inner.positions.lock().get(named(content)).cloned();
+            let position = self.inner.positions.lock().get(engine_name(content)).cloned();
             if let Some(meta) = position.filter(|meta| meta.last.is_some()) {
-                self.inner.tower.see(&Event::Installed { member: self.inner.member, meta });
+                self.inner.checker.observe(&Event::Installed { member: self.inner.member, meta });
             }
         }
         Ok(())
@@ -204,8 +204,8 @@ struct SimEngine {
     disk: Arc<Inner>,
 }
 
-/// The name in the file that names the current engine; its checksum follows it.
-fn named(content: &[u8]) -> &str {
+/// The engine name in the content of [`CURRENT`], where a checksum follows it.
+fn engine_name(content: &[u8]) -> &str {
     std::str::from_utf8(content).ok().and_then(|content| content.split(' ').next()).unwrap_or_default()
 }
 
@@ -222,7 +222,7 @@ impl SimEngine {
         term_of(self.engine.view().ok()?.get(Table::LOG, &index.to_be_bytes()).ok()??)
     }
 
-    /// The term of the entry that stands before `index` in this log, when that is known.
+    /// The term of the entry before `index` in this log, if known.
     fn term_before(&self, index: u64) -> Option<u64> {
         let before = index.checked_sub(1)?;
         let view = self.engine.view().ok()?;
@@ -233,7 +233,7 @@ impl SimEngine {
         (purged.index == before).then_some(purged.term)
     }
 
-    /// What a write to the log means; called once it has been written.
+    /// The events for a completed write to the log.
     fn log_written(&self, changes: &[Change]) -> Vec<Event> {
         let member = self.disk.member;
         let mut events = Vec::new();
@@ -250,10 +250,10 @@ impl SimEngine {
             let Some(id) = entry.id else { continue };
             let before = rows.last().filter(|row| row.index + 1 == id.index).map(|row| row.term);
             let before = before.or_else(|| self.term_before(id.index));
-            rows.push(LogRow { index: id.index, term: id.term, before, entry: value.clone(), behind: None });
+            rows.push(LogRow { index: id.index, term: id.term, previous_term: before, entry: value.clone(), next_term: None });
         }
         if let Some(last) = rows.last_mut() {
-            last.behind = self.term_at(last.index + 1);
+            last.next_term = self.term_at(last.index + 1);
         }
         if !rows.is_empty() {
             events.push(Event::Logged { member, rows });
@@ -261,7 +261,7 @@ impl SimEngine {
         events
     }
 
-    /// What a write to the state means.
+    /// The event for a completed write to the state.
     fn state_written(&self, changes: &[Change]) -> Option<Event> {
         let meta = changes.iter().find(|change| change.table == Table::META && change.key.as_ref() == POSITION)?;
         let meta = peer::SnapshotMeta::decode(meta.value.clone()?).ok()?;
@@ -287,29 +287,30 @@ impl SimEngine {
 impl Engine for SimEngine {
     fn view(&self) -> io::Result<Box<dyn View + '_>> {
         let view = self.engine.view()?;
-        let shows = self.disk.faults.lock().damage.state.as_ref().is_some_and(|(name, is_hidden)| *name == self.name && !is_hidden);
-        Ok(if shows { Box::new(Damaged) } else { view })
+        let is_visible =
+            self.disk.faults.lock().corruption.state.as_ref().is_some_and(|(name, is_hidden)| *name == self.name && !is_hidden);
+        Ok(if is_visible { Box::new(CorruptView) } else { view })
     }
 
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()> {
         let log = self.name == LOG;
         if sync && self.sync_fails() {
-            // It has been written and may or may not reach the disk; or the page it was in is dropped, and it never does.
+            // After a failed fsync, either the kernel has dropped the dirty page, or the write may still reach the disk.
             if self.disk.faults.lock().loses_failed {
                 return Err(io::Error::other("simulated: input/output error, nothing was written"));
             }
             self.engine.write(changes, false)?;
-            self.disk.tower.trace.note(&format!("s{} a sync fails", self.disk.member));
+            self.disk.checker.trace.note(&format!("s{} fsync failed", self.disk.member));
             return Err(io::Error::other("simulated: input/output error"));
         }
         let copy = changes.clone();
         self.engine.write(changes, sync)?;
         if log {
             for event in self.log_written(&copy) {
-                self.disk.tower.see(&event);
+                self.disk.checker.observe(&event);
             }
         } else if let Some(event) = self.state_written(&copy) {
-            self.disk.tower.see(&event);
+            self.disk.checker.observe(&event);
         }
         Ok(())
     }
@@ -320,7 +321,7 @@ impl Engine for SimEngine {
 
     fn flush(&self) -> io::Result<()> {
         if self.sync_fails() {
-            self.disk.tower.trace.note(&format!("s{} a flush fails", self.disk.member));
+            self.disk.checker.trace.note(&format!("s{} flush failed", self.disk.member));
             return Err(io::Error::other("simulated: input/output error"));
         }
         self.engine.flush()
@@ -333,26 +334,26 @@ impl Engine for SimEngine {
     fn reclaim(&self) -> io::Result<()> {
         if self.name == LOG {
             let purged = purged(self.engine.view()?.as_ref());
-            self.disk.faults.lock().damage.log.take_if(|last| purged.is_some_and(|purged| purged.index >= *last));
+            self.disk.faults.lock().corruption.log.take_if(|last| purged.is_some_and(|purged| purged.index >= *last));
         }
-        // A log that goes on in a new file syncs the last one.
+        // Rotating the log to a new file syncs the previous one.
         self.engine.flush()
     }
 
     fn scrub(&self) -> Steps {
-        Box::new(self.disk.is_damaged(&self.name).then(|| Err(damaged())).into_iter())
+        Box::new(self.disk.is_engine_corrupt(&self.name).then(|| Err(corruption_error())).into_iter())
     }
 }
 
-/// What a reader sees of [`Damage`].
-struct Damaged;
+/// The view of a corrupt state: every read fails.
+struct CorruptView;
 
-impl View for Damaged {
+impl View for CorruptView {
     fn get(&self, _table: Table, _key: &[u8]) -> Result<Option<Bytes>> {
-        Err(Error::State(DAMAGE.into()))
+        Err(Error::State(CORRUPTION_ERROR.into()))
     }
 
     fn scan<'a>(&'a self, _table: Table, _start: &[u8], _end: Option<&[u8]>) -> Result<Box<dyn Cursor + 'a>> {
-        Err(Error::State(DAMAGE.into()))
+        Err(Error::State(CORRUPTION_ERROR.into()))
     }
 }

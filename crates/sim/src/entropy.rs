@@ -1,23 +1,23 @@
-//! The randomness that Rust's standard library takes from the operating system, fixed.
+//! Makes the randomness that the standard library takes from the operating system deterministic.
 //!
-//! tokio wakes those who wait for one channel in an order that it rolls dice for, and it seeds them from the standard library's
-//! `RandomState`, which asks `getrandom`. This one stands in for libc's in the programs that link this crate: threads that have
-//! been given a seed get numbers that follow from it, all others get the kernel's. `RandomState` asks once a thread, so a
-//! simulation runs on a thread of its own; tokio also counts its runtimes, so it runs in a process of its own.
+//! tokio wakes the waiters of a channel in random order, seeded from the standard library's `RandomState`, which calls `getrandom`. This
+//! module overrides libc's `getrandom` in every program that links this crate: seeded threads get numbers derived from their seed, and
+//! other threads get the kernel's. `RandomState` calls it once per thread, so a simulation needs its own thread. tokio also numbers its
+//! runtimes, so a simulation needs its own process.
 
-use crate::dice::Dice;
+use crate::rng::Rng;
 use std::cell::RefCell;
 
 thread_local! {
-    static FIXED: RefCell<Option<Dice>> = const { RefCell::new(None) };
+    static FIXED: RefCell<Option<Rng>> = const { RefCell::new(None) };
 }
 
-/// From now on this thread's randomness follows from `seed`.
+/// Derives this thread's randomness from `seed`.
 pub fn fix(seed: u64) {
-    FIXED.set(Some(Dice::new(seed, "entropy")));
+    FIXED.set(Some(Rng::new(seed, "entropy")));
 }
 
-/// What libc's `getrandom` does.
+/// Replaces libc's `getrandom`.
 ///
 /// # Safety
 /// `buffer` points to `length` bytes that may be written.
@@ -25,18 +25,18 @@ pub fn fix(seed: u64) {
 pub unsafe extern "C" fn getrandom(buffer: *mut libc::c_void, length: libc::size_t, flags: libc::c_uint) -> libc::ssize_t {
     let fixed = FIXED.try_with(|fixed| {
         let mut fixed = fixed.try_borrow_mut().ok()?;
-        let dice = fixed.as_mut()?;
-        // SAFETY: the caller's promise, above.
+        let rng = fixed.as_mut()?;
+        // SAFETY: guaranteed by the caller.
         let bytes = unsafe { std::slice::from_raw_parts_mut(buffer.cast::<u8>(), length) };
         for chunk in bytes.chunks_mut(8) {
-            chunk.copy_from_slice(&dice.roll().to_le_bytes()[..chunk.len()]);
+            chunk.copy_from_slice(&rng.next_u64().to_le_bytes()[..chunk.len()]);
         }
         Some(())
     });
     if let Ok(Some(())) = fixed {
         return libc::ssize_t::try_from(length).unwrap_or(libc::ssize_t::MAX);
     }
-    // SAFETY: the kernel checks what it is given; the buffer is the caller's.
+    // SAFETY: the caller guarantees that the buffer is writable, and the kernel validates the other arguments.
     let read = unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) };
     libc::ssize_t::try_from(read).unwrap_or(-1)
 }

@@ -1,4 +1,4 @@
-//! What the simulation sees of the members and their clients, for the invariants.
+//! The observations of members and clients that the invariants check.
 
 use bytes::Bytes;
 use tricorn_proto::etcdserverpb::RangeRequest;
@@ -8,33 +8,33 @@ use tricorn_proto::peer;
 /// One row of a member's log as it was written.
 #[derive(Debug, Clone)]
 pub struct LogRow {
-    /// Its number.
+    /// Its index.
     pub index: u64,
     /// The term it was appended in.
     pub term: u64,
     /// The term of the entry before it in that log, when that is known.
-    pub before: Option<u64>,
+    pub previous_term: Option<u64>,
     /// The entry, encoded.
     pub entry: Bytes,
-    /// The term of the entry behind it in that log, when one is left there.
-    pub behind: Option<u64>,
+    /// The term of the next entry in that log, if there is one.
+    pub next_term: Option<u64>,
 }
 
-/// What a client asked for and was told, or was not.
+/// The outcome of a write, as its client saw it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Told {
-    /// It was done.
-    Done,
-    /// It was not done, for certain.
-    Refused,
-    /// Nobody knows.
-    Nothing,
+pub enum WriteOutcome {
+    /// It was acknowledged.
+    Acknowledged,
+    /// It was definitely not applied.
+    Rejected,
+    /// It may or may not be applied.
+    Unknown,
 }
 
-/// Something that happened.
+/// An observation.
 #[derive(Debug, Clone)]
 pub enum Event {
-    /// A member has written down for whom it votes, or that it follows somebody.
+    /// A member has persisted a vote, or the leader that it follows.
     Voted {
         /// The member.
         member: usize,
@@ -52,24 +52,24 @@ pub enum Event {
     Applied {
         /// The member.
         member: usize,
-        /// How far, and the membership there.
+        /// The last applied entry and the membership at that point.
         meta: peer::SnapshotMeta,
         /// The revision, when it has changed.
         revision: Option<i64>,
     },
-    /// A member has put a snapshot in the place of its state.
+    /// A member has replaced its state with a snapshot.
     Installed {
         /// The member.
         member: usize,
-        /// How far it goes.
+        /// The snapshot's last entry and membership.
         meta: peer::SnapshotMeta,
     },
     /// A member has removed its log.
-    Forgot {
+    LogRemoved {
         /// The member.
         member: usize,
     },
-    /// A member was started on what its disk holds.
+    /// A member was started from its disk.
     Started {
         /// The member.
         member: usize,
@@ -80,33 +80,33 @@ pub enum Event {
     Wrote {
         /// The value, which no other write has.
         value: Bytes,
-        /// What the client was told.
-        told: Told,
-        /// The revision it was told, if it was done.
+        /// The outcome that the client saw.
+        outcome: WriteOutcome,
+        /// The revision in the response, if it was acknowledged.
         revision: i64,
-        /// The term it was made for.
+        /// The term that it was fenced to.
         fence: Option<u64>,
-        /// A write that looked at the key first: the revision it found.
+        /// For a compare-and-swap, the expected modification revision.
         expected: Option<i64>,
     },
-    /// A client's read has ended well.
+    /// A client's read has succeeded.
     Read {
-        /// What was asked.
+        /// The request.
         request: RangeRequest,
-        /// The newest revision anywhere when it was asked.
-        floor: i64,
-        /// The revision of the answer.
+        /// The newest revision applied anywhere when the read started.
+        min_revision: i64,
+        /// The revision of the response.
         revision: i64,
-        /// The answer.
+        /// The returned keys.
         kvs: Vec<KeyValue>,
     },
-    /// A client was told that its lease lives for so long from when it asked.
+    /// A lease was granted or renewed.
     Renewed {
         /// The lease.
         lease: i64,
-        /// When it asked.
-        asked_ms: u64,
-        /// For how long.
+        /// When the client sent the request.
+        requested_ms: u64,
+        /// The TTL in the response.
         ttl_ms: u64,
     },
     /// A watch has delivered all matching changes of one revision.
@@ -125,20 +125,20 @@ pub enum Event {
         /// The revision.
         revision: i64,
     },
-    /// A watch begins, or begins again, behind what it has seen.
+    /// A watch starts or resumes after a revision.
     WatchBegan {
         /// The watch.
         watch: usize,
         /// The range.
         range: (Bytes, Bytes),
-        /// Everything up to here is known.
+        /// The last revision that it has seen.
         seen: i64,
     },
-    /// A watch was told that what it wants is gone.
+    /// A watch was canceled because its start revision is compacted.
     WatchCompacted {
         /// The watch.
         watch: usize,
-        /// The oldest revision it may have.
+        /// The oldest revision that can still be watched.
         compacted: i64,
     },
 }

@@ -1,25 +1,24 @@
-//! The store under a seeded, deterministic simulation: whole members, with Raft, log, state, watches and leases, on a network, disks
-//! and a clock that are simulated, while everything fails that may.
+//! Deterministic simulation of the store: complete members, with Raft, log, state machine, watches and leases, run on a simulated network,
+//! disks and clock under injected faults.
 //!
-//! One seed is one run: the same seed plays the same, to the last step. An onlooker ([`tower`]) sees what members write to their
-//! disks and what clients are told, keeps a ledger of what the group has decided ([`ledger`]), and asks [`invariants`]. This crate
-//! stands outside of what it checks: it knows the store by its public face and by what it writes, and shares with it only the state
-//! machine, which has tests of its own.
+//! A seed determines a run, down to the last step. The [`checker`] observes what members write to their disks and what clients receive,
+//! keeps a [`model`] of the committed log, and evaluates the [`invariants`]. This crate must not depend on the store's internals: it uses
+//! only the public API and the written data. It shares only the MVCC state machine, which has its own tests.
 
+pub mod checker;
 pub mod clients;
-pub mod dice;
+pub mod cluster;
 pub mod disk;
 pub mod entropy;
 pub mod event;
 pub mod invariants;
-pub mod ledger;
 pub mod link;
+pub mod model;
 pub mod nemesis;
 pub mod network;
 pub mod plan;
+pub mod rng;
 pub mod run;
 pub mod runner;
-pub mod tower;
 pub mod trace;
-pub mod watching;
-pub mod world;
+pub mod watches;

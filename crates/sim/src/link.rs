@@ -1,6 +1,6 @@
 //! One member's connection to another, over the simulated network.
 
-use crate::network::{Door, Net};
+use crate::network::{Net, PeerEndpoint};
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -13,23 +13,23 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tricorn_proto::peer;
 use tricorn_store::{Handler, Host, Link, LinkError, LinkResult};
 
-/// A connection that does not answer for this long is given up.
-const SILENCE: Duration = Duration::from_secs(3);
-/// How late a message comes that a connection has to send again.
-const RESEND: Duration = Duration::from_millis(250);
-/// Between two looks whether a connection still stands.
-const LOOK: Duration = Duration::from_millis(50);
+/// A connection times out after this long in a partition.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
+/// The delay of a retransmitted message.
+const RETRANSMIT_DELAY: Duration = Duration::from_millis(250);
+/// How often a connection checks for resets and partitions.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A link from one member to another.
 #[derive(Clone)]
 pub struct SimLink {
-    /// All of the network.
+    /// The network.
     pub net: Arc<Net>,
-    /// Whose link it is.
+    /// The sender's URL.
     pub from: String,
-    /// Where it leads.
+    /// The receiver's URL.
     pub to: String,
-    /// Who must be there, if that is known.
+    /// The expected member id of the receiver, if known.
     pub member: Option<u64>,
 }
 
@@ -37,60 +37,60 @@ fn error(unsent: bool, late: bool, reason: &str) -> LinkError {
     LinkError { unsent, late, reason: format!("simulated: {reason}") }
 }
 
-type Ask<T> = Arc<dyn Fn(Arc<Handler>) -> BoxFuture<'static, T> + Send + Sync>;
+type Rpc<T> = Arc<dyn Fn(Arc<Handler>) -> BoxFuture<'static, T> + Send + Sync>;
 
 /// One direction of a connection.
-struct Wire {
+struct Direction {
     net: Arc<Net>,
     from: String,
     to: String,
-    age: u64,
+    reset_count: u64,
 }
 
-impl Wire {
-    fn broken(&self) -> bool {
-        self.net.age(&self.from, &self.to) != self.age
+impl Direction {
+    fn is_reset(&self) -> bool {
+        self.net.reset_count(&self.from, &self.to) != self.reset_count
     }
 
-    /// Waits until a message that was sent arrives; false when the connection breaks first.
-    async fn carry(&self, at: Instant) -> bool {
+    /// Waits until a sent message arrives. Returns false if the connection is reset or times out first.
+    async fn wait_for_arrival(&self, at: Instant) -> bool {
         sleep_until(at).await;
-        let patience = Instant::now() + SILENCE;
-        while !self.broken() {
+        let deadline = Instant::now() + CONNECTION_TIMEOUT;
+        while !self.is_reset() {
             if !self.net.is_cut(&self.from, &self.to) {
                 return true;
             }
-            if Instant::now() >= patience {
+            if Instant::now() >= deadline {
                 return false;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         false
     }
 
-    /// When a message arrives that is sent now, behind the one before.
+    /// The arrival time of a message sent now, which is never before that of the previous one.
     fn arrival(&self, before: Instant) -> Instant {
-        let resent = if self.net.loses() { RESEND } else { Duration::ZERO };
-        before.max(Instant::now() + self.net.trip() + resent)
+        let resent = if self.net.loses() { RETRANSMIT_DELAY } else { Duration::ZERO };
+        before.max(Instant::now() + self.net.latency() + resent)
     }
 }
 
 impl SimLink {
-    fn there(&self) -> Wire {
+    fn outbound(&self) -> Direction {
         let (net, from, to) = (self.net.clone(), self.from.clone(), self.to.clone());
-        Wire { age: net.age(&from, &to), net, from, to }
+        Direction { reset_count: net.reset_count(&from, &to), net, from, to }
     }
 
-    fn back(&self) -> Wire {
+    fn inbound(&self) -> Direction {
         let (net, from, to) = (self.net.clone(), self.to.clone(), self.from.clone());
-        Wire { age: net.age(&from, &to), net, from, to }
+        Direction { reset_count: net.reset_count(&from, &to), net, from, to }
     }
 
-    fn door(&self) -> LinkResult<Door> {
-        let door = self.net.door(&self.to).ok_or_else(|| error(true, false, "connection refused"))?;
+    fn endpoint(&self) -> LinkResult<PeerEndpoint> {
+        let endpoint = self.net.endpoint(&self.to).ok_or_else(|| error(true, false, "connection refused"))?;
         match self.member {
-            Some(member) if member != door.handler.member_id() => Err(error(true, false, "member ID mismatch")),
-            _ => Ok(door),
+            Some(member) if member != endpoint.handler.member_id() => Err(error(true, false, "member ID mismatch")),
+            _ => Ok(endpoint),
         }
     }
 
@@ -99,66 +99,66 @@ impl SimLink {
     }
 
     /// Opens a connection for a stream.
-    async fn connect(&self) -> LinkResult<Door> {
-        self.door()?;
-        sleep(self.net.trip()).await;
+    async fn connect(&self) -> LinkResult<PeerEndpoint> {
+        self.endpoint()?;
+        sleep(self.net.latency()).await;
         if self.is_cut() {
-            sleep(RESEND).await;
+            sleep(RETRANSMIT_DELAY).await;
             return Err(error(true, false, "no connection"));
         }
-        self.door()
+        self.endpoint()
     }
 
-    /// One request and its answer.
-    async fn call<T: Send + 'static>(&self, within: Duration, twice: bool, ask: Ask<T>) -> LinkResult<T> {
+    /// A unary request.
+    async fn call<T: Send + 'static>(&self, within: Duration, may_duplicate: bool, rpc: Rpc<T>) -> LinkResult<T> {
         let deadline = Instant::now() + within;
-        let (answer, answered) = oneshot::channel();
-        if let Err(refused) = self.door() {
-            sleep(self.net.trip()).await;
+        let (respond, response) = oneshot::channel();
+        if let Err(refused) = self.endpoint() {
+            sleep(self.net.latency()).await;
             return Err(refused);
         }
-        if twice && self.net.doubles() {
-            let (nobody, _) = oneshot::channel();
-            tokio::spawn(self.clone().deliver(self.net.trip() * 3, ask.clone(), nobody));
+        if may_duplicate && self.net.duplicates() {
+            let (discarded, _) = oneshot::channel();
+            tokio::spawn(self.clone().deliver(self.net.latency() * 3, rpc.clone(), discarded));
         }
-        tokio::spawn(self.clone().deliver(self.net.trip(), ask, answer));
-        match tokio::time::timeout_at(deadline, answered).await {
+        tokio::spawn(self.clone().deliver(self.net.latency(), rpc, respond));
+        match tokio::time::timeout_at(deadline, response).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => {
                 sleep_until(deadline).await;
-                Err(error(false, true, "no answer"))
+                Err(error(false, true, "no response"))
             }
-            Err(_) => Err(error(false, true, "no answer in time")),
+            Err(_) => Err(error(false, true, "request timed out")),
         }
     }
 
-    /// Brings a request to the other and its answer back, whether or not somebody still waits.
-    async fn deliver<T: Send + 'static>(self, trip: Duration, ask: Ask<T>, answer: oneshot::Sender<LinkResult<T>>) {
-        sleep(trip).await;
+    /// Delivers a request and its response, even if the sender has stopped waiting.
+    async fn deliver<T: Send + 'static>(self, latency: Duration, rpc: Rpc<T>, respond: oneshot::Sender<LinkResult<T>>) {
+        sleep(latency).await;
         if self.net.is_cut(&self.from, &self.to) || self.net.loses() {
             return;
         }
-        let door = match self.door() {
-            Ok(door) => door,
+        let endpoint = match self.endpoint() {
+            Ok(endpoint) => endpoint,
             Err(refused) => {
-                // Whoever has gone away meanwhile does not mind.
-                let _gone = answer.send(Err(refused));
+                // The sender may have timed out.
+                let _gone = respond.send(Err(refused));
                 return;
             }
         };
-        let asked = door.host.spawn(ask(door.handler)).await;
-        sleep(self.net.trip()).await;
+        let handled = endpoint.host.spawn(rpc(endpoint.handler)).await;
+        sleep(self.net.latency()).await;
         if self.net.is_cut(&self.to, &self.from) || self.net.loses() {
             return;
         }
-        let _gone = answer.send(asked.map_err(|_| error(false, false, "connection reset")));
+        let _gone = respond.send(handled.map_err(|_| error(false, false, "connection reset")));
     }
 
-    /// Sends what comes out of `requests` to the other, in order; ends both when the connection breaks.
+    /// Delivers `requests` in order. The returned receiver closes when the connection breaks.
     fn send<T: Send + 'static>(&self, mut requests: BoxStream<'static, T>, mut gone: oneshot::Receiver<()>) -> mpsc::UnboundedReceiver<T> {
         let (sent, mut on_the_way) = mpsc::unbounded_channel::<(Instant, T)>();
         let (arrived, arrivals) = mpsc::unbounded_channel();
-        let (wire, link) = (self.there(), self.there());
+        let (direction, link) = (self.outbound(), self.outbound());
         let pump = async move {
             let mut last = Instant::now();
             loop {
@@ -175,14 +175,14 @@ impl SimLink {
                 }
             }
         };
-        // Whoever sends is the member itself; the way is nobody's.
+        // The sending task dies with its member, but messages in flight do not.
         drop(match Host::current() {
             Some(host) => host.spawn(pump),
             None => tokio::spawn(pump),
         });
         tokio::spawn(async move {
             while let Some((at, request)) = on_the_way.recv().await {
-                if !wire.carry(at).await || arrived.send(request).is_err() {
+                if !direction.wait_for_arrival(at).await || arrived.send(request).is_err() {
                     return;
                 }
             }
@@ -190,16 +190,16 @@ impl SimLink {
         arrivals
     }
 
-    /// Brings back what the other answers, in order, and then an error: the connection has ended, or broken.
-    fn answers<T: Send + 'static>(
+    /// Delivers the receiver's responses in order, followed by an error when the connection ends or breaks.
+    fn receive<T: Send + 'static>(
         &self,
-        door: Door,
-        ask: impl FnOnce(Arc<Handler>) -> BoxStream<'static, std::io::Result<T>> + Send + 'static,
+        endpoint: PeerEndpoint,
+        rpc: impl FnOnce(Arc<Handler>) -> BoxStream<'static, std::io::Result<T>> + Send + 'static,
     ) -> UnboundedReceiverStream<LinkResult<T>> {
         let (sent, mut on_the_way) = mpsc::unbounded_channel::<(Instant, LinkResult<T>)>();
-        let (wire, link) = (self.back(), self.back());
-        drop(door.host.spawn(async move {
-            let mut replies = ask(door.handler);
+        let (direction, link) = (self.inbound(), self.inbound());
+        drop(endpoint.host.spawn(async move {
+            let mut replies = rpc(endpoint.handler);
             let mut last = Instant::now();
             while let Some(reply) = replies.next().await {
                 last = link.arrival(last);
@@ -210,18 +210,18 @@ impl SimLink {
             }
         }));
         let (arrived, replies) = mpsc::unbounded_channel();
-        let watch = self.back();
+        let watch = self.inbound();
         tokio::spawn(async move {
-            tokio::pin! { let broken = breaks(watch); }
+            tokio::pin! { let reset = wait_for_reset(watch); }
             loop {
                 let next = tokio::select! {
                     biased;
-                    () = &mut broken => None,
+                    () = &mut reset => None,
                     () = arrived.closed() => return,
                     next = on_the_way.recv() => next,
                 };
                 let Some((at, reply)) = next else { break };
-                if !wire.carry(at).await {
+                if !direction.wait_for_arrival(at).await {
                     break;
                 }
                 if arrived.send(reply).is_err() {
@@ -234,10 +234,10 @@ impl SimLink {
     }
 }
 
-/// Tells when the connection has broken.
-async fn breaks(wire: Wire) {
-    while !wire.broken() {
-        sleep(LOOK).await;
+/// Waits until the connection is reset.
+async fn wait_for_reset(direction: Direction) {
+    while !direction.is_reset() {
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -247,10 +247,10 @@ impl Link for SimLink {
         &self,
         requests: BoxStream<'static, peer::AppendRequest>,
     ) -> LinkResult<BoxStream<'static, LinkResult<peer::AppendReply>>> {
-        let door = self.connect().await?;
+        let endpoint = self.connect().await?;
         let (open, gone) = oneshot::channel::<()>();
         let arrivals = UnboundedReceiverStream::new(self.send(requests, gone));
-        let replies = self.answers(door, |handler| handler.append(arrivals.boxed()));
+        let replies = self.receive(endpoint, |handler| handler.append(arrivals.boxed()));
         let replies = replies.map(move |reply| {
             let _open = &open;
             reply
@@ -259,77 +259,77 @@ impl Link for SimLink {
     }
 
     async fn vote(&self, request: peer::VoteRequest, within: Duration) -> LinkResult<peer::VoteReply> {
-        let ask: Ask<_> = Arc::new(move |handler: Arc<Handler>| Box::pin(async move { handler.vote(request).await }));
-        self.call(within, true, ask).await?.map_err(|failed| error(false, false, &failed.to_string()))
+        let rpc: Rpc<_> = Arc::new(move |handler: Arc<Handler>| Box::pin(async move { handler.vote(request).await }));
+        self.call(within, true, rpc).await?.map_err(|failed| error(false, false, &failed.to_string()))
     }
 
     async fn transfer(&self, request: peer::TransferRequest, within: Duration) -> LinkResult<peer::TransferReply> {
-        let ask: Ask<_> = Arc::new(move |handler: Arc<Handler>| Box::pin(async move { handler.transfer(request).await }));
-        self.call(within, false, ask).await?.map_err(|failed| error(false, false, &failed.to_string()))
+        let rpc: Rpc<_> = Arc::new(move |handler: Arc<Handler>| Box::pin(async move { handler.transfer(request).await }));
+        self.call(within, false, rpc).await?.map_err(|failed| error(false, false, &failed.to_string()))
     }
 
     async fn install(&self, chunks: BoxStream<'static, peer::SnapshotChunk>) -> LinkResult<peer::SnapshotReply> {
-        let door = self.connect().await?;
+        let endpoint = self.connect().await?;
         let (_open, gone) = oneshot::channel::<()>();
         let arrivals = UnboundedReceiverStream::new(self.send(chunks, gone));
-        let installed = door.host.spawn(async move { door.handler.install(arrivals.boxed()).await });
-        let back = self.back();
+        let installed = endpoint.host.spawn(async move { endpoint.handler.install(arrivals.boxed()).await });
+        let inbound = self.inbound();
         let reply = tokio::select! {
             biased;
-            () = breaks(self.back()) => return Err(error(false, false, "connection reset")),
+            () = wait_for_reset(self.inbound()) => return Err(error(false, false, "connection reset")),
             reply = installed => reply.map_err(|_| error(false, false, "connection reset"))?,
         };
-        let at = back.arrival(Instant::now());
-        if !back.carry(at).await {
+        let at = inbound.arrival(Instant::now());
+        if !inbound.wait_for_arrival(at).await {
             return Err(error(false, false, "connection reset"));
         }
         reply.map_err(|failed| error(false, false, &failed.to_string()))
     }
 
     async fn state(&self, request: peer::StateRequest) -> LinkResult<BoxStream<'static, LinkResult<peer::SnapshotChunk>>> {
-        let chunks = self.answers(self.connect().await?, move |handler| handler.state(request));
-        // Whoever takes them must tell by them whether that was all.
+        let chunks = self.receive(self.connect().await?, move |handler| handler.state(request));
+        // The receiver must detect an incomplete snapshot from the chunks themselves.
         Ok(chunks.take_while(|chunk| std::future::ready(chunk.is_ok())).boxed())
     }
 
     async fn forward(&self, request: peer::ForwardRequest, within: Duration) -> LinkResult<peer::Answer> {
-        let ask: Ask<_> = Arc::new(move |handler: Arc<Handler>| {
+        let rpc: Rpc<_> = Arc::new(move |handler: Arc<Handler>| {
             let request = request.clone();
             Box::pin(async move { handler.forward(request).await })
         });
-        self.call(within, false, ask).await
+        self.call(within, false, rpc).await
     }
 
     async fn read_index(&self, request: peer::ReadIndexRequest, within: Duration) -> LinkResult<peer::ReadIndexReply> {
-        let ask: Ask<_> = Arc::new(move |handler: Arc<Handler>| Box::pin(async move { handler.read_index(request).await }));
-        self.call(within, true, ask).await
+        let rpc: Rpc<_> = Arc::new(move |handler: Arc<Handler>| Box::pin(async move { handler.read_index(request).await }));
+        self.call(within, true, rpc).await
     }
 
     async fn keep_alive(&self, lease: i64, within: Duration) -> LinkResult<peer::LeaseReply> {
-        let ask: Ask<_> = Arc::new(move |handler: Arc<Handler>| Box::pin(async move { handler.keep_alive(lease).await }));
-        self.call(within, true, ask).await
+        let rpc: Rpc<_> = Arc::new(move |handler: Arc<Handler>| Box::pin(async move { handler.keep_alive(lease).await }));
+        self.call(within, true, rpc).await
     }
 
     async fn time_left(&self, lease: i64, within: Duration) -> LinkResult<peer::LeaseReply> {
-        let ask: Ask<_> = Arc::new(move |handler: Arc<Handler>| Box::pin(async move { handler.time_left(lease) }));
-        self.call(within, true, ask).await
+        let rpc: Rpc<_> = Arc::new(move |handler: Arc<Handler>| Box::pin(async move { handler.time_left(lease) }));
+        self.call(within, true, rpc).await
     }
 
     async fn change(&self, request: peer::ChangeRequest, within: Duration) -> LinkResult<peer::ChangeReply> {
-        let ask: Ask<_> = Arc::new(move |handler: Arc<Handler>| {
+        let rpc: Rpc<_> = Arc::new(move |handler: Arc<Handler>| {
             let request = request.clone();
             Box::pin(async move { handler.change(request).await })
         });
-        self.call(within, false, ask).await
+        self.call(within, false, rpc).await
     }
 
     async fn hash_kv(&self, request: peer::HashKvRequest, within: Duration) -> LinkResult<peer::HashKvReply> {
-        let ask: Ask<_> = Arc::new(move |handler: Arc<Handler>| Box::pin(async move { handler.hash_kv(request).await }));
-        self.call(within, true, ask).await
+        let rpc: Rpc<_> = Arc::new(move |handler: Arc<Handler>| Box::pin(async move { handler.hash_kv(request).await }));
+        self.call(within, true, rpc).await
     }
 
     async fn group(&self, within: Duration) -> LinkResult<peer::GroupReply> {
-        let ask: Ask<_> = Arc::new(|handler: Arc<Handler>| Box::pin(async move { handler.group() }));
-        self.call(within, true, ask).await
+        let rpc: Rpc<_> = Arc::new(|handler: Arc<Handler>| Box::pin(async move { handler.group() }));
+        self.call(within, true, rpc).await
     }
 }

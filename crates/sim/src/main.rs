@@ -1,69 +1,69 @@
-//! `tricorn-sim`: plays one seed, or many.
+//! `tricorn-sim`: runs one seed or many.
 
 use clap::Parser;
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Instant;
-use tricorn_sim::plan::{FAULTS, Fault, Plan};
+use tricorn_sim::plan::{FAULTS, Fault, Plan, join_names};
 use tricorn_sim::run::{Report, run};
 use tricorn_sim::runner::Job;
 use tricorn_store::{MUTATIONS, Mutation};
 
-/// Plays the store under simulation: one seed with --seed, many with --seeds.
+/// Runs the store in a deterministic simulation: one seed with --seed, many with --seeds.
 #[derive(Parser)]
 struct Arguments {
-    /// Play so many seeds, from --seed (or 1) on.
+    /// Run this many seeds, starting at --seed (default 1).
     #[arg(long)]
     seeds: Option<u64>,
-    /// The seed to play, or the first of many.
+    /// The seed to run, or the first of many.
     #[arg(long)]
     seed: Option<u64>,
-    /// Only these kinds of trouble, instead of those that the seed stands for: names with commas between.
+    /// Inject only these faults (comma-separated) instead of those that the seed selects.
     #[arg(long)]
     faults: Option<String>,
-    /// Plant this bug first.
+    /// Enable this planted bug.
     #[arg(long)]
     mutation: Option<String>,
-    /// Print everything that happens.
+    /// Print the full trace.
     #[arg(long)]
     trace: bool,
-    /// Print what the members log, at this level.
+    /// Print the members' logs at this level.
     #[arg(long)]
     log: Option<tracing::Level>,
-    /// Seeds at once; as many as there are processors without it.
+    /// Seeds to run in parallel; 0 for one per CPU.
     #[arg(long, default_value_t = 0)]
     at_once: usize,
-    /// Go on after a seed that fails.
+    /// Continue after a failed seed.
     #[arg(long)]
     keep_going: bool,
 }
 
-fn say(text: &str) {
-    // Nobody may be listening.
+fn print(text: &str) {
+    // Stdout may be a closed pipe.
     let _closed = std::io::stdout().write_all(text.as_bytes());
 }
 
 fn faults(names: &str) -> Result<Vec<Fault>, String> {
     let one = |name: &str| {
         let known = FAULTS.into_iter().find(|fault| format!("{fault:?}").eq_ignore_ascii_case(name));
-        known.ok_or_else(|| format!("no such fault: {name}; there are {FAULTS:?}"))
+        known.ok_or_else(|| format!("unknown fault {name}; valid values: {}", join_names(&FAULTS)))
     };
     names.split(',').filter(|name| !name.is_empty()).map(one).collect()
 }
 
 fn mutation(name: &str) -> Result<Mutation, String> {
     let known = MUTATIONS.into_iter().find(|mutation| format!("{mutation:?}").eq_ignore_ascii_case(name));
-    known.ok_or_else(|| format!("no such mutation: {name}; there are {MUTATIONS:?}"))
+    known.ok_or_else(|| format!("unknown mutation {name}; valid values: {}", join_names(&MUTATIONS)))
 }
 
-fn show(report: &Report) {
+fn print_report(report: &Report) {
     let Report { seed, plan, hash, seconds, committed, .. } = report;
-    let verdict = if report.broken.is_some() { "FAILED" } else { "held" };
-    say(&format!("seed={seed} {verdict} hash={:016x} events={} seconds={seconds} committed={committed} ({plan})\n", hash.0, hash.1));
-    if let Some(broken) = &report.broken {
-        say(&format!("broken: {}: {}\n", broken.invariant, broken.how));
+    let verdict = if report.violation.is_some() { "FAILED" } else { "passed" };
+    print(&format!("seed={seed} {verdict} hash={:016x} events={} seconds={seconds} committed={committed} ({plan})\n", hash.0, hash.1));
+    if let Some(violation) = &report.violation {
+        print(&format!("violated: {}: {}\n", violation.invariant, violation.detail));
         for line in &report.tail {
-            say(&format!("  {line}\n"));
+            print(&format!("  {line}\n"));
         }
     }
 }
@@ -75,8 +75,8 @@ fn one(arguments: &Arguments, seed: u64) -> Result<bool, String> {
         tracing_subscriber::fmt().with_max_level(level).without_time().with_ansi(false).with_writer(std::io::stderr).init();
     }
     let report = run(&Plan::new(seed, only.as_deref()), arguments.trace)?;
-    show(&report);
-    Ok(report.broken.is_none())
+    print_report(&report);
+    Ok(report.violation.is_none())
 }
 
 fn many(arguments: &Arguments, count: u64) -> Result<bool, String> {
@@ -87,25 +87,25 @@ fn many(arguments: &Arguments, count: u64) -> Result<bool, String> {
         at_once: arguments.at_once,
     };
     let (began, first) = (Instant::now(), arguments.seed.unwrap_or(1));
-    let (mut played, mut failed, mut simulated) = (0_u64, 0_u64, 0_u64);
-    let result = job.play(first..first.saturating_add(count), |one| {
-        played += 1;
+    let (mut finished, mut failed, mut simulated) = (0_u64, 0_u64, 0_u64);
+    let result = job.run_seeds(first..first.saturating_add(count), |one| {
+        finished += 1;
         simulated += one.field("seconds").and_then(|seconds| seconds.parse::<u64>().ok()).unwrap_or(0);
-        if !one.held {
+        if !one.passed {
             failed += 1;
-            say(&format!("{}again: {}\n\n", one.said, job.again(one.seed)));
+            print(&format!("{}reproduce with: {}\n\n", one.stdout, job.reproduce_command(one.seed)));
         }
-        if played.is_multiple_of(1000) {
-            say(&format!("{played} seeds, {failed} failed, {:.0} a second\n", f64_of(played) / began.elapsed().as_secs_f64()));
+        if finished.is_multiple_of(1000) {
+            print(&format!("{finished} seeds, {failed} failed, {:.0} a second\n", f64_of(finished) / began.elapsed().as_secs_f64()));
         }
-        one.held || arguments.keep_going
+        one.passed || arguments.keep_going
     });
-    result.map_err(|error| format!("play seeds: {error}"))?;
+    result.map_err(|error| format!("failed to run the seeds: {error}"))?;
     let took = began.elapsed().as_secs_f64();
-    say(&format!(
-        "{played} seeds from {first} on, {failed} failed, {:.1} h of simulated time in {took:.1} s, {:.1} seeds a second\n",
+    print(&format!(
+        "{finished} seeds from {first} on, {failed} failed, {:.1} h of simulated time in {took:.1} s, {:.1} seeds a second\n",
         f64_of(simulated) / 3600.0,
-        f64_of(played) / took
+        f64_of(finished) / took
     ));
     Ok(failed == 0)
 }
@@ -116,15 +116,15 @@ fn f64_of(count: u64) -> f64 {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let held = match (arguments.seeds, arguments.seed) {
+    let passed = match (arguments.seeds, arguments.seed) {
         (Some(count), _) => many(&arguments, count),
         (None, seed) => one(&arguments, seed.unwrap_or(1)),
     };
-    match held {
+    match passed {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            say(&format!("error: {error}\n"));
+            print(&format!("error: {error}\n"));
             ExitCode::from(2)
         }
     }

@@ -1,350 +1,357 @@
-//! Trouble, from the seed.
+//! The nemesis injects faults, chosen by the seed.
 
-use crate::dice::Dice;
-use crate::network::Weather;
+use crate::cluster::{Cluster, MemberState, url};
+use crate::network::NetworkConditions;
 use crate::plan::Fault;
-use crate::world::{Life, World, url};
+use crate::rng::Rng;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Members that a group has at most.
-const MOST: usize = 7;
+/// The nemesis adds no members beyond this many.
+const MAX_MEMBERS: usize = 7;
 
-/// Makes trouble until the time is up.
+/// The fault injector of one run.
 pub struct Nemesis {
-    world: Arc<World>,
-    dice: Dice,
+    cluster: Arc<Cluster>,
+    rng: Rng,
 }
 
 impl Nemesis {
-    /// None made yet.
+    /// Creates the nemesis for a cluster.
     #[must_use]
-    pub fn new(world: Arc<World>) -> Self {
-        let dice = Dice::new(world.plan.seed, "nemesis");
-        Self { world, dice }
+    pub fn new(cluster: Arc<Cluster>) -> Self {
+        let rng = Rng::new(cluster.plan.seed, "nemesis");
+        Self { cluster, rng }
     }
 
-    /// Makes trouble until the time is up.
+    /// Injects faults until the deadline.
     pub async fn run(mut self, until: Instant) {
-        let faults = self.world.plan.faults.clone();
+        let faults = self.cluster.plan.faults.clone();
         while Instant::now() < until {
-            let pause = self.dice.ms(50, self.world.plan.pause_ms);
+            let pause = self.rng.ms(50, self.cluster.plan.pause_ms);
             sleep(pause).await;
-            // One thing more often than others: what is cut, slow or off is put right.
-            if self.dice.often(300) {
-                self.mend();
+            // The most frequent action is to heal partitions and end slowdowns.
+            if self.rng.chance(300) {
+                self.heal();
                 continue;
             }
-            if let Some(fault) = self.dice.pick(&faults) {
-                self.make(fault).await;
+            if let Some(fault) = self.rng.pick(&faults) {
+                self.inject(fault).await;
             }
         }
     }
 
     fn note(&self, what: &str) {
-        self.world.tower.trace.note(&format!("nemesis: {what}"));
+        self.cluster.checker.trace.note(&format!("nemesis: {what}"));
     }
 
-    fn mend(&mut self) {
-        self.note("mends");
-        self.world.net.heal();
-        self.world.net.set_weather(self.world.plan.weather);
-        self.world.set_disk_ms(self.world.plan.disk_ms);
+    fn heal(&mut self) {
+        self.note("heals the network and disks");
+        self.cluster.net.heal();
+        self.cluster.net.set_conditions(self.cluster.plan.conditions);
+        self.cluster.set_disk_ms(self.cluster.plan.disk_ms);
     }
 
-    /// Any member that runs, the leader more often.
-    fn somebody(&mut self) -> Option<usize> {
-        let leader = self.world.leader().filter(|_| self.dice.often(500));
-        leader.or_else(|| self.dice.pick(&self.world.living(Life::On)))
+    /// A random running member, biased towards the leader.
+    fn pick_victim(&mut self) -> Option<usize> {
+        let leader = self.cluster.leader().filter(|_| self.rng.chance(500));
+        leader.or_else(|| self.rng.pick(&self.cluster.members_in(MemberState::On)))
     }
 
-    async fn make(&mut self, fault: Fault) {
+    async fn inject(&mut self, fault: Fault) {
         match fault {
             Fault::Crash => {
-                if let Some(member) = self.somebody() {
+                if let Some(member) = self.pick_victim() {
                     self.crash(member);
                 }
             }
             Fault::PowerCut => {
-                self.note("cuts the power of all");
-                for member in self.world.living(Life::On) {
-                    self.world.crash(member);
-                    self.revive(member);
+                self.note("cuts the power of all members");
+                for member in self.cluster.members_in(MemberState::On) {
+                    self.cluster.crash(member);
+                    self.restart_later(member);
                 }
             }
             Fault::Restart => {
-                if let Some(member) = self.somebody() {
+                if let Some(member) = self.pick_victim() {
                     self.note(&format!("stops s{member}"));
-                    self.world.stop(member).await;
-                    self.revive(member);
+                    self.cluster.stop(member).await;
+                    self.restart_later(member);
                 }
             }
             Fault::Partition => self.partition(),
             Fault::Reset => {
-                let all = self.world.living(Life::On);
-                if let (Some(one), Some(other)) = (self.dice.pick(&all), self.dice.pick(&all)) {
-                    self.note(&format!("breaks connections of s{one} and s{other}"));
-                    self.world.net.reset(&url(one), &url(other));
+                let all = self.cluster.members_in(MemberState::On);
+                if let (Some(one), Some(other)) = (self.rng.pick(&all), self.rng.pick(&all)) {
+                    self.note(&format!("resets the connections between s{one} and s{other}"));
+                    self.cluster.net.reset(&url(one), &url(other));
                 }
             }
             Fault::Freeze => self.freeze(),
             Fault::Clock => {
-                let by = i64::try_from(self.dice.between(0, 7_200_000)).unwrap_or(0) - 3_600_000;
-                if let Some(host) = self.somebody().and_then(|member| self.world.host(member)) {
+                let by = i64::try_from(self.rng.between(0, 7_200_000)).unwrap_or(0) - 3_600_000;
+                if let Some(host) = self.pick_victim().and_then(|member| self.cluster.host(member)) {
                     host.jump_clock(by);
                 }
             }
             Fault::SlowDisk => {
                 self.note("slows disks down");
-                self.world.set_disk_ms(200);
+                self.cluster.set_disk_ms(200);
             }
             Fault::SlowNetwork => {
                 self.note("slows the network down");
-                let slow = Weather { trip_ms: (5, 180), ..self.world.plan.weather };
-                self.world.net.set_weather(slow);
+                let slow = NetworkConditions { latency_ms: (5, 180), ..self.cluster.plan.conditions };
+                self.cluster.net.set_conditions(slow);
             }
             Fault::SyncError => self.fail_sync(),
             Fault::Transfer => self.transfer(),
             Fault::Membership => self.change_members().await,
-            Fault::Loss => self.lose(),
-            Fault::Rot => self.rot(),
-            Fault::Amnesia => self.amnesia().await,
+            Fault::Loss => self.lose_disk(),
+            Fault::Rot => self.corrupt_state(),
+            Fault::Amnesia => self.corrupt_log().await,
         }
     }
 
     fn crash(&mut self, member: usize) {
-        if self.dice.often(500) {
+        if self.rng.chance(500) {
             self.note(&format!("cuts the power of s{member}"));
-            self.world.crash(member);
-        } else if let Some(host) = self.world.host(member) {
-            let most = [10, 200, 3000][self.dice.place(3)];
-            let steps = self.dice.between(1, most);
+            self.cluster.crash(member);
+        } else if let Some(host) = self.cluster.host(member) {
+            let max_steps = [10, 200, 3000][self.rng.index(3)];
+            let steps = self.rng.between(1, max_steps);
             self.note(&format!("will cut the power of s{member} after {steps} steps"));
             host.crash_in(steps);
         }
-        self.revive(member);
+        self.restart_later(member);
     }
 
-    /// Starts a member again after a while, if it is off by then.
-    fn revive(&mut self, member: usize) {
-        let after = if self.dice.often(300) { self.dice.ms(0, 50) } else { self.dice.ms(50, 6000) };
-        let world = self.world.clone();
+    /// Restarts a member after a random delay, if it is off by then.
+    fn restart_later(&mut self, member: usize) {
+        let after = if self.rng.chance(300) { self.rng.ms(0, 50) } else { self.rng.ms(50, 6000) };
+        let cluster = self.cluster.clone();
         tokio::spawn(async move {
             sleep(after).await;
-            bring_up(&world, member).await;
+            bring_up(&cluster, member).await;
         });
     }
 
     fn partition(&mut self) {
-        let all = self.world.living(Life::On);
-        let side: Vec<usize> = match self.world.leader().filter(|_| self.dice.often(400)) {
+        let all = self.cluster.members_in(MemberState::On);
+        let side: Vec<usize> = match self.cluster.leader().filter(|_| self.rng.chance(400)) {
             Some(leader) => vec![leader],
-            None => all.iter().copied().filter(|_| self.dice.often(400)).collect(),
+            None => all.iter().copied().filter(|_| self.rng.chance(400)).collect(),
         };
-        let (out, back) = [(true, true), (true, true), (true, false), (false, true)][self.dice.place(4)];
-        self.cut_off(&side, &all, out, back);
+        let (outbound, inbound) = [(true, true), (true, true), (true, false), (false, true)][self.rng.index(4)];
+        self.cut_off(&side, &all, outbound, inbound);
     }
 
-    fn cut_off(&self, side: &[usize], all: &[usize], out: bool, back: bool) {
-        self.note(&format!("cuts {side:?} off, out {out}, back {back}"));
+    fn cut_off(&self, side: &[usize], all: &[usize], outbound: bool, inbound: bool) {
+        self.note(&format!("partitions {side:?} off, outbound {outbound}, inbound {inbound}"));
         for inside in side {
             for outside in all.iter().filter(|member| !side.contains(member)) {
-                if out {
-                    self.world.net.cut(&url(*inside), &url(*outside));
+                if outbound {
+                    self.cluster.net.cut(&url(*inside), &url(*outside));
                 }
-                if back {
-                    self.world.net.cut(&url(*outside), &url(*inside));
+                if inbound {
+                    self.cluster.net.cut(&url(*outside), &url(*inside));
                 }
             }
         }
     }
 
     fn freeze(&mut self) {
-        let Some(member) = self.somebody() else { return };
-        let Some(host) = self.world.host(member) else { return };
-        let long = if self.dice.often(500) { self.dice.ms(100, 1500) } else { self.dice.ms(1000, 6000) };
-        self.note(&format!("freezes s{member} for {} ms", long.as_millis()));
+        let Some(member) = self.pick_victim() else { return };
+        let Some(host) = self.cluster.host(member) else { return };
+        let duration = if self.rng.chance(500) { self.rng.ms(100, 1500) } else { self.rng.ms(1000, 6000) };
+        self.note(&format!("freezes s{member} for {} ms", duration.as_millis()));
         host.freeze();
-        let trace = self.world.tower.trace.clone();
+        let trace = self.cluster.checker.trace.clone();
         tokio::spawn(async move {
-            sleep(long).await;
-            trace.note(&format!("s{member} goes on"));
+            sleep(duration).await;
+            trace.note(&format!("s{member} resumed"));
             host.thaw();
         });
     }
 
     fn fail_sync(&mut self) {
-        let Some(member) = self.somebody() else { return };
-        let Some(disk) = self.world.disk(member) else { return };
-        let after = self.dice.below(30);
-        self.note(&format!("fails a sync of s{member} after {after}"));
-        disk.fail_sync_in(Some(after), self.dice.often(500));
-        // Whoever looks after members restarts one that says it is broken.
-        let (world, wait) = (self.world.clone(), self.dice.ms(500, 6000));
+        let Some(member) = self.pick_victim() else { return };
+        let Some(disk) = self.cluster.disk(member) else { return };
+        let after = self.rng.below(30);
+        self.note(&format!("will fail an fsync of s{member} after {after} successful ones"));
+        disk.fail_sync_in(Some(after), self.rng.chance(500));
+        // A supervisor would restart a member that stops after a failed fsync.
+        let (cluster, wait) = (self.cluster.clone(), self.rng.ms(500, 6000));
         tokio::spawn(async move {
             sleep(wait).await;
-            world.crash(member);
-            bring_up(&world, member).await;
+            cluster.crash(member);
+            bring_up(&cluster, member).await;
         });
     }
 
     fn transfer(&mut self) {
-        let Some(target) = self.dice.pick(&self.world.ready()) else { return };
-        let (Some(id), Some(asked)) = (self.world.id(target), self.dice.pick(&self.world.ready())) else { return };
-        self.note(&format!("has s{asked} hand leadership to s{target}"));
-        let world = self.world.clone();
+        let Some(target) = self.rng.pick(&self.cluster.ready()) else { return };
+        let (Some(id), Some(via)) = (self.cluster.id(target), self.rng.pick(&self.cluster.ready())) else { return };
+        self.note(&format!("asks s{via} to transfer leadership to s{target}"));
+        let cluster = self.cluster.clone();
         tokio::spawn(async move {
-            let moved = world.ask(asked, |store| async move { store.move_leader(id).await }).await;
-            world.tower.trace.note(&format!("handed over to s{target}: {:?}", moved.map(|moved| moved.map_err(|error| error.to_string()))));
+            let moved = cluster.request(via, |store| async move { store.move_leader(id).await }).await;
+            cluster.checker.trace.note(&format!("leadership transfer to s{target}: {}", describe(moved.as_ref())));
         });
     }
 
     async fn change_members(&mut self) {
-        // To lose a disk and to take away another member at the same time is more than a group can stand.
-        if self.world.repairing().is_some() || self.world.rotten().is_some() {
+        // A cluster cannot survive losing one member's data and removing another at the same time.
+        if self.cluster.repairing().is_some() || self.cluster.corrupt_member().is_some() {
             return;
         }
-        let (on, off) = (self.world.living(Life::On), self.world.living(Life::Off));
-        let Some(asked) = self.dice.pick(&self.world.ready()) else { return };
+        let (on, off) = (self.cluster.members_in(MemberState::On), self.cluster.members_in(MemberState::Off));
+        let Some(via) = self.rng.pick(&self.cluster.ready()) else { return };
         let all = on.len() + off.len();
-        if all < MOST && (all <= 3 || self.dice.often(500)) {
-            add_member(&self.world, asked).await;
-        } else if let Some(member) = self.dice.pick(&on).filter(|_| all > 3) {
-            remove_member(&self.world, asked, member).await;
+        if all < MAX_MEMBERS && (all <= 3 || self.rng.chance(500)) {
+            add_member(&self.cluster, via).await;
+        } else if let Some(member) = self.rng.pick(&on).filter(|_| all > 3) {
+            remove_member(&self.cluster, via, member).await;
         }
     }
 
-    /// Whether a member's data may be lost: one at a time, or there would be nothing left. And none of fewer than three voters.
+    /// Whether a member may lose its data: only one at a time, and only with at least three voters.
     fn can_lose_one(&self) -> bool {
         let enough =
-            self.world.tower.ledger.lock().memberships.last().is_some_and(|(_, now)| now.voters.iter().all(|set| set.ids.len() >= 3));
-        enough && self.world.repairing().is_none() && self.world.rotten().is_none()
+            self.cluster.checker.model.lock().memberships.last().is_some_and(|(_, now)| now.voters.iter().all(|set| set.ids.len() >= 3));
+        enough && self.cluster.repairing().is_none() && self.cluster.corrupt_member().is_none()
     }
 
-    /// Damages the state of a member, on or off. All other trouble goes on while that is mended.
-    fn rot(&mut self) {
-        let off = self.dice.pick(&self.world.living(Life::Off)).filter(|_| self.dice.often(500));
-        let Some(member) = off.or_else(|| self.somebody()).filter(|_| self.can_lose_one()) else { return };
-        // One without a log cannot be told from one that has lost it.
-        let Some(disk) = self.world.disk(member).filter(|disk| !disk.log().is_empty()) else { return };
-        let is_hidden = self.dice.often(300);
-        self.note(&format!("damages the state of s{member}, hidden {is_hidden}"));
-        disk.damage_state(is_hidden);
+    /// Corrupts the state of a member, whether on or off. Other faults continue during the repair.
+    fn corrupt_state(&mut self) {
+        let off = self.rng.pick(&self.cluster.members_in(MemberState::Off)).filter(|_| self.rng.chance(500));
+        let Some(member) = off.or_else(|| self.pick_victim()).filter(|_| self.can_lose_one()) else { return };
+        // A member with an empty log cannot be distinguished from one that has lost its log.
+        let Some(disk) = self.cluster.disk(member).filter(|disk| !disk.log().is_empty()) else { return };
+        let is_hidden = self.rng.chance(300);
+        self.note(&format!("corrupts the state of s{member}, hidden {is_hidden}"));
+        disk.corrupt_state(is_hidden);
     }
 
-    /// Damages the log of a member that runs. Often that is the worst moment: a bare quorum with it has just been writing, and it comes back
-    /// among those who have missed that.
-    async fn amnesia(&mut self) {
-        let Some(member) = self.somebody() else { return };
-        let (all, is_worst) = (self.world.living(Life::On), self.dice.often(400));
-        let mut behind: Vec<usize> = all.iter().copied().filter(|other| *other != member && Some(*other) != self.world.leader()).collect();
+    /// Corrupts the log of a running member. Often this sets up the worst case: a bare quorum that includes the member has just committed
+    /// entries, and the member comes back together with those that missed them.
+    async fn corrupt_log(&mut self) {
+        let Some(member) = self.pick_victim() else { return };
+        let (all, is_worst) = (self.cluster.members_in(MemberState::On), self.rng.chance(400));
+        let mut behind: Vec<usize> =
+            all.iter().copied().filter(|other| *other != member && Some(*other) != self.cluster.leader()).collect();
         behind.truncate(all.len().saturating_sub(1) / 2);
         if is_worst {
-            self.mend();
+            self.heal();
             self.cut_off(&behind, &all, true, true);
-            sleep(self.dice.ms(50, 1000)).await;
+            sleep(self.rng.ms(50, 1000)).await;
         }
-        let Some(disk) = self.world.disk(member).filter(|disk| self.can_lose_one() && !disk.log().is_empty()) else { return };
-        let is_hidden = !is_worst && self.dice.often(500);
-        self.note(&format!("damages the log of s{member}, hidden {is_hidden}"));
-        disk.damage_log();
+        let Some(disk) = self.cluster.disk(member).filter(|disk| self.can_lose_one() && !disk.log().is_empty()) else { return };
+        let is_hidden = !is_worst && self.rng.chance(500);
+        self.note(&format!("corrupts the log of s{member}, hidden {is_hidden}"));
+        disk.corrupt_log();
         if !is_hidden {
-            self.world.crash(member);
-            self.revive(member);
+            self.cluster.crash(member);
+            self.restart_later(member);
         }
         if is_worst {
-            self.mend();
+            self.heal();
             behind.push(member);
             self.cut_off(&behind, &all, true, true);
         }
     }
 
     /// Loses a member's disk, so that it has to be replaced.
-    fn lose(&mut self) {
-        let all_there = self.can_lose_one() && self.world.living(Life::Off).is_empty() && self.world.ready().len() >= 3;
-        let Some(member) = self.somebody().filter(|member| all_there && self.world.begin_repair(*member)) else { return };
+    fn lose_disk(&mut self) {
+        let all_there = self.can_lose_one() && self.cluster.members_in(MemberState::Off).is_empty() && self.cluster.ready().len() >= 3;
+        let Some(member) = self.pick_victim().filter(|member| all_there && self.cluster.begin_repair(*member)) else { return };
         self.note(&format!("loses the disk of s{member}"));
-        self.world.retire(member);
-        let (world, wait) = (self.world.clone(), self.dice.ms(100, 3000));
+        self.cluster.retire(member);
+        let (cluster, wait) = (self.cluster.clone(), self.rng.ms(100, 3000));
         tokio::spawn(async move {
             sleep(wait).await;
-            replace(&world, member).await;
+            replace(&cluster, member).await;
         });
     }
 }
 
-/// Starts a member, again and again while there is something in its way.
-pub async fn bring_up(world: &Arc<World>, member: usize) {
+/// The outcome of a request, for the trace.
+fn describe<T>(response: Option<&tricorn_store::Result<T>>) -> String {
+    match response {
+        Some(Ok(_)) => "ok".to_owned(),
+        Some(Err(error)) => error.to_string(),
+        None => "no response".to_owned(),
+    }
+}
+
+/// Starts a member, with retries.
+pub async fn bring_up(cluster: &Arc<Cluster>, member: usize) {
     for _ in 0..20 {
-        if world.life(member) != Life::Off {
+        if cluster.state(member) != MemberState::Off {
             return;
         }
-        match world.start(member).await {
+        match cluster.start(member).await {
             Ok(()) => return,
-            Err(error) => world.tower.trace.note(&format!("s{member} does not start: {error}")),
+            Err(error) => cluster.checker.trace.note(&format!("s{member} failed to start: {error}")),
         }
         sleep(Duration::from_millis(400)).await;
     }
 }
 
-/// Adds a member and starts it; which one, when that has worked.
-async fn add_member(world: &Arc<World>, asked: usize) -> Option<usize> {
-    let member = world.seat(true);
-    world.tower.trace.note(&format!("nemesis: s{asked} is to add s{member}"));
-    let added =
-        world.ask(asked, move |store| async move { store.member_add(format!("s{member}"), vec![url(member)], Vec::new(), false).await });
+/// Adds a member and starts it. Returns its number on success.
+async fn add_member(cluster: &Arc<Cluster>, via: usize) -> Option<usize> {
+    let member = cluster.add_slot(true);
+    cluster.checker.trace.note(&format!("nemesis: asks s{via} to add s{member}"));
+    let added = cluster
+        .request(via, move |store| async move { store.member_add(format!("s{member}"), vec![url(member)], Vec::new(), false).await });
     match added.await {
         Some(Ok(id)) => {
-            world.set_id(member, id);
-            let world = world.clone();
-            tokio::spawn(async move { bring_up(&world, member).await });
+            cluster.set_id(member, id);
+            let cluster = cluster.clone();
+            tokio::spawn(async move { bring_up(&cluster, member).await });
             return Some(member);
         }
-        // It may have been added all the same; then it is a member that never comes.
+        // It may have been added anyway, and is then a member that never starts.
         Some(Err(error)) => {
-            world.tower.trace.note(&format!("s{member} is not added: {error}"));
-            world.retire(member);
+            cluster.checker.trace.note(&format!("failed to add s{member}: {error}"));
+            cluster.retire(member);
         }
-        None => world.retire(member),
+        None => cluster.retire(member),
     }
     None
 }
 
-/// Removes a member, and lets it go once that has worked.
-async fn remove_member(world: &Arc<World>, asked: usize, member: usize) -> bool {
-    let Some(id) = world.id(member) else { return false };
-    world.tower.trace.note(&format!("nemesis: s{asked} is to remove s{member}"));
-    let removed = world.ask(asked, |store| async move { store.member_remove(id).await }).await;
-    world
-        .tower
-        .trace
-        .note(&format!("s{member} removed: {:?}", removed.as_ref().map(|removed| removed.as_ref().map_err(ToString::to_string))));
+/// Removes a member, and retires it on success.
+async fn remove_member(cluster: &Arc<Cluster>, via: usize, member: usize) -> bool {
+    let Some(id) = cluster.id(member) else { return false };
+    cluster.checker.trace.note(&format!("nemesis: asks s{via} to remove s{member}"));
+    let removed = cluster.request(via, |store| async move { store.member_remove(id).await }).await;
+    cluster.checker.trace.note(&format!("removal of s{member}: {}", describe(removed.as_ref())));
     if matches!(removed, Some(Ok(()) | Err(tricorn_store::Error::MemberNotFound))) {
-        world.retire(member);
+        cluster.retire(member);
         return true;
     }
     false
 }
 
-/// Takes a member whose disk is lost out of the group, and puts a new one in its place.
-async fn replace(world: &Arc<World>, lost: usize) {
+/// Removes a member whose disk is lost, and adds a new one in its place.
+async fn replace(cluster: &Arc<Cluster>, lost: usize) {
     let votes = |id: Option<u64>| {
-        let ledger = world.tower.ledger.lock();
-        let voters = ledger.memberships.last().into_iter().flat_map(|(_, now)| &now.voters).flat_map(|set| &set.ids);
+        let model = cluster.checker.model.lock();
+        let voters = model.memberships.last().into_iter().flat_map(|(_, now)| &now.voters).flat_map(|set| &set.ids);
         id.is_some_and(|id| voters.into_iter().any(|voter| *voter == id))
     };
     let mut fresh = None;
     for round in 0..60 {
         sleep(Duration::from_millis(700)).await;
-        let ready = world.ready();
-        let Some(asked) = ready.get(round % ready.len().max(1)).copied() else { continue };
-        if votes(world.id(lost)) {
-            remove_member(world, asked, lost).await;
+        let ready = cluster.ready();
+        let Some(via) = ready.get(round % ready.len().max(1)).copied() else { continue };
+        if votes(cluster.id(lost)) {
+            remove_member(cluster, via, lost).await;
         } else if fresh.is_none() {
-            fresh = add_member(world, asked).await;
-        } else if fresh.is_some_and(|fresh| votes(world.id(fresh))) {
-            world.end_repair();
+            fresh = add_member(cluster, via).await;
+        } else if fresh.is_some_and(|fresh| votes(cluster.id(fresh))) {
+            cluster.end_repair();
             return;
         }
     }

@@ -1,131 +1,135 @@
-//! The network between members: delays, losses, cuts in one direction, connections that break.
+//! The simulated network between members: latency, message loss, one-way partitions and connection resets.
 //!
-//! A connection is ordered, as TCP is: its messages wait for each other, and a cut holds them up until it heals or the connection is
-//! given up. Single requests may be lost before they are delivered or after, delivered after their sender has given up, and, where
-//! the protocol lets a sender ask again, delivered twice.
+//! A stream is ordered, like TCP, and a partition delays its messages until it heals or the connection times out. A unary request may be
+//! lost before or after delivery, delivered after its sender has timed out, and delivered twice if the protocol allows retries.
 
-use crate::dice::Dice;
 use crate::link::SimLink;
+use crate::rng::Rng;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tricorn_store::{Handler, Host, Lane, Link, Transport};
 
-/// Where a running member answers.
+/// The peer endpoint of a running member.
 #[derive(Clone)]
-pub struct Door {
-    /// What answers.
+pub struct PeerEndpoint {
+    /// The member's request handler.
     pub handler: Arc<Handler>,
-    /// What it runs on.
+    /// The host that it runs on.
     pub host: Host,
 }
 
-/// How the network is today.
+/// Latency and loss of the network.
 #[derive(Debug, Clone, Copy)]
-pub struct Weather {
-    /// Milliseconds of a trip, at least and at most.
-    pub trip_ms: (u64, u64),
-    /// Of a thousand messages, how many are lost: in a connection they come late instead.
-    pub lost: u64,
-    /// Of a thousand requests that may be asked twice, how many are.
-    pub doubled: u64,
+pub struct NetworkConditions {
+    /// Minimum and maximum one-way latency in milliseconds.
+    pub latency_ms: (u64, u64),
+    /// Lost messages per thousand. On a stream they are delayed instead.
+    pub lost_per_mille: u64,
+    /// Duplicated requests per thousand, among those that may be retried.
+    pub duplicated_per_mille: u64,
 }
 
 struct Inner {
-    dice: Dice,
-    weather: Weather,
-    doors: BTreeMap<String, Door>,
-    /// From and to.
+    rng: Rng,
+    conditions: NetworkConditions,
+    endpoints: BTreeMap<String, PeerEndpoint>,
+    /// Blocked directions, as (from, to).
     cuts: BTreeSet<(String, String)>,
-    /// How often the connections of a member, or between two, have been broken.
-    breaks: BTreeMap<(String, String), u64>,
+    /// How often the connections between two members have been reset.
+    resets: BTreeMap<(String, String), u64>,
 }
 
-/// All of it.
+/// The simulated network.
 pub struct Net {
     inner: Mutex<Inner>,
 }
 
 impl Net {
-    /// Nobody is there yet.
+    /// A network without members.
     #[must_use]
-    pub fn new(seed: u64, weather: Weather) -> Self {
-        let inner =
-            Inner { dice: Dice::new(seed, "network"), weather, doors: BTreeMap::new(), cuts: BTreeSet::new(), breaks: BTreeMap::new() };
+    pub fn new(seed: u64, conditions: NetworkConditions) -> Self {
+        let inner = Inner {
+            rng: Rng::new(seed, "network"),
+            conditions,
+            endpoints: BTreeMap::new(),
+            cuts: BTreeSet::new(),
+            resets: BTreeMap::new(),
+        };
         Self { inner: Mutex::new(inner) }
     }
 
-    /// A member answers from now on.
-    pub fn open(&self, url: &str, door: Door) {
-        self.inner.lock().doors.insert(url.to_owned(), door);
+    /// Makes a member reachable at `url`.
+    pub fn open(&self, url: &str, endpoint: PeerEndpoint) {
+        self.inner.lock().endpoints.insert(url.to_owned(), endpoint);
     }
 
-    /// A member is gone.
+    /// Removes the member at `url`.
     pub fn close(&self, url: &str) {
-        self.inner.lock().doors.remove(url);
+        self.inner.lock().endpoints.remove(url);
     }
 
-    /// Who answers there.
+    /// The member at `url`.
     #[must_use]
-    pub fn door(&self, url: &str) -> Option<Door> {
-        self.inner.lock().doors.get(url).cloned()
+    pub fn endpoint(&self, url: &str) -> Option<PeerEndpoint> {
+        self.inner.lock().endpoints.get(url).cloned()
     }
 
-    /// Nothing gets from one to the other any more.
+    /// Blocks traffic in one direction.
     pub fn cut(&self, from: &str, to: &str) {
         self.inner.lock().cuts.insert((from.to_owned(), to.to_owned()));
     }
 
-    /// Everything gets everywhere again.
+    /// Removes all partitions.
     pub fn heal(&self) {
         self.inner.lock().cuts.clear();
     }
 
-    /// Whether nothing gets from one to the other.
+    /// Whether traffic in this direction is blocked.
     #[must_use]
     pub fn is_cut(&self, from: &str, to: &str) -> bool {
         self.inner.lock().cuts.contains(&(from.to_owned(), to.to_owned()))
     }
 
-    /// Breaks the connections between two members.
+    /// Resets the connections between two members.
     pub fn reset(&self, one: &str, other: &str) {
-        *self.inner.lock().breaks.entry(ordered(one, other)).or_default() += 1;
+        *self.inner.lock().resets.entry(ordered(one, other)).or_default() += 1;
     }
 
-    /// Changes when connections between the two break.
+    /// A number that changes whenever the connections between the two are reset.
     #[must_use]
-    pub fn age(&self, one: &str, other: &str) -> u64 {
-        self.inner.lock().breaks.get(&ordered(one, other)).copied().unwrap_or(0)
+    pub fn reset_count(&self, one: &str, other: &str) -> u64 {
+        self.inner.lock().resets.get(&ordered(one, other)).copied().unwrap_or(0)
     }
 
-    /// Changes the weather.
-    pub fn set_weather(&self, weather: Weather) {
-        self.inner.lock().weather = weather;
+    /// Changes latency and loss.
+    pub fn set_conditions(&self, conditions: NetworkConditions) {
+        self.inner.lock().conditions = conditions;
     }
 
     /// How long the next message takes.
     #[must_use]
-    pub fn trip(&self) -> Duration {
+    pub fn latency(&self) -> Duration {
         let inner = &mut *self.inner.lock();
-        let (first, last) = inner.weather.trip_ms;
-        // Most are quick, a few are not.
-        let last = if inner.dice.often(50) { last * 4 } else { last };
-        inner.dice.ms(first, last)
+        let (first, last) = inner.conditions.latency_ms;
+        // One message in twenty has tail latency.
+        let last = if inner.rng.chance(50) { last * 4 } else { last };
+        inner.rng.ms(first, last)
     }
 
     /// Whether the next message is lost.
     #[must_use]
     pub fn loses(&self) -> bool {
         let inner = &mut *self.inner.lock();
-        inner.dice.often(inner.weather.lost)
+        inner.rng.chance(inner.conditions.lost_per_mille)
     }
 
-    /// Whether the next request is asked twice.
+    /// Whether the next request is duplicated.
     #[must_use]
-    pub fn doubles(&self) -> bool {
+    pub fn duplicates(&self) -> bool {
         let inner = &mut *self.inner.lock();
-        inner.dice.often(inner.weather.doubled)
+        inner.rng.chance(inner.conditions.duplicated_per_mille)
     }
 }
 
@@ -133,11 +137,11 @@ fn ordered(one: &str, other: &str) -> (String, String) {
     if one < other { (one.to_owned(), other.to_owned()) } else { (other.to_owned(), one.to_owned()) }
 }
 
-/// One member's way into the network.
+/// One member's peer transport.
 pub struct SimTransport {
-    /// All of it.
+    /// The network.
     pub net: Arc<Net>,
-    /// Where the member itself is.
+    /// The member's own URL.
     pub me: String,
 }
 

@@ -1,50 +1,50 @@
-//! Many seeds: each in a process of its own, as many at once as there are processors.
+//! Runs many seeds in parallel, each in its own process.
 
 use std::io;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long a seed may take on a clock on the wall before it is called stuck.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// Between two looks at a running seed.
-const LOOK: Duration = Duration::from_millis(2);
+/// Wall-clock time after which a seed counts as stuck.
+const SEED_TIMEOUT: Duration = Duration::from_secs(120);
+/// How often running processes are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// What to run.
 #[derive(Debug, Clone)]
 pub struct Job {
-    /// The program that plays one seed: this crate's binary.
+    /// The program that runs one seed: this crate's binary.
     pub program: PathBuf,
     /// The planted bug, if any.
     pub mutation: Option<String>,
-    /// The kinds of trouble, if not the seed's own.
+    /// The faults, if they override the seed's own.
     pub faults: Option<String>,
-    /// How many at once; 0 for one a processor.
+    /// Seeds to run in parallel; 0 for one per CPU.
     pub at_once: usize,
 }
 
-/// A seed that was played.
+/// The result of one seed's process.
 #[derive(Debug, Clone)]
-pub struct Played {
+pub struct SeedResult {
     /// The seed.
     pub seed: u64,
-    /// It held.
-    pub held: bool,
-    /// What the program said.
-    pub said: String,
+    /// Whether all invariants held.
+    pub passed: bool,
+    /// The process's stdout.
+    pub stdout: String,
 }
 
-impl Played {
+impl SeedResult {
     /// A field of the program's summary, as in `name=value`.
     #[must_use]
     pub fn field(&self, name: &str) -> Option<&str> {
-        self.said.split_whitespace().find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
+        self.stdout.split_whitespace().find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
     }
 
-    /// The law that was broken.
+    /// The name of the violated invariant.
     #[must_use]
-    pub fn broken(&self) -> Option<&str> {
-        self.said.lines().find_map(|line| line.strip_prefix("broken: ")?.split(':').next())
+    pub fn violation(&self) -> Option<&str> {
+        self.stdout.lines().find_map(|line| line.strip_prefix("violated: ")?.split(':').next())
     }
 }
 
@@ -55,9 +55,9 @@ struct Running {
 }
 
 impl Job {
-    /// The command that plays a seed again.
+    /// The command that reproduces a seed.
     #[must_use]
-    pub fn again(&self, seed: u64) -> String {
+    pub fn reproduce_command(&self, seed: u64) -> String {
         let mut command = format!("cargo run --release -p tricorn-sim -- --seed {seed}");
         if let Some(mutation) = &self.mutation {
             command.push_str(&format!(" --mutation {mutation}"));
@@ -81,8 +81,8 @@ impl Job {
         Ok(Running { seed, child, since: Instant::now() })
     }
 
-    /// Plays seeds until there are no more, or `each` has seen enough.
-    pub fn play(&self, seeds: impl IntoIterator<Item = u64>, mut each: impl FnMut(&Played) -> bool) -> io::Result<()> {
+    /// Runs seeds until there are no more, or `each` returns false.
+    pub fn run_seeds(&self, seeds: impl IntoIterator<Item = u64>, mut each: impl FnMut(&SeedResult) -> bool) -> io::Result<()> {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         let at_once = if self.at_once == 0 { processors } else { self.at_once };
         let mut seeds = seeds.into_iter();
@@ -98,36 +98,36 @@ impl Job {
             }
             let mut still = Vec::new();
             for one in running {
-                match one.look()? {
-                    Ok(played) => enough |= !each(&played),
+                match one.poll()? {
+                    Ok(finished) => enough |= !each(&finished),
                     Err(one) => still.push(one),
                 }
             }
             running = still;
-            std::thread::park_timeout(LOOK);
+            std::thread::park_timeout(POLL_INTERVAL);
         }
     }
 }
 
 impl Running {
-    /// What came of it, or itself while it runs.
-    fn look(mut self) -> io::Result<Result<Played, Self>> {
+    /// The result if the process has ended or timed out, and otherwise `self`.
+    fn poll(mut self) -> io::Result<Result<SeedResult, Self>> {
         if self.child.try_wait()?.is_none() {
-            if self.since.elapsed() < PATIENCE {
+            if self.since.elapsed() < SEED_TIMEOUT {
                 return Ok(Err(self));
             }
             self.child.kill()?;
             self.child.wait()?;
-            let said = "broken: it comes to an end: it was stopped\n".into();
-            return Ok(Ok(Played { seed: self.seed, held: false, said }));
+            let stdout = "violated: the run terminates: killed after the timeout\n".into();
+            return Ok(Ok(SeedResult { seed: self.seed, passed: false, stdout }));
         }
         let seed = self.seed;
-        // What it says fits into a pipe, so that it can end before anybody reads.
-        let output = self.child.wait_with_output()?;
-        let mut said = String::from_utf8_lossy(&output.stdout).into_owned();
-        if !output.status.success() && !said.contains("broken: ") {
-            said.push_str(&format!("broken: it comes to an end: {}\n", output.status));
+        // The output fits into the pipe's buffer, so the process can exit before it is read.
+        let exit = self.child.wait_with_output()?;
+        let mut stdout = String::from_utf8_lossy(&exit.stdout).into_owned();
+        if !exit.status.success() && !stdout.contains("violated: ") {
+            stdout.push_str(&format!("violated: the run terminates: {}\n", exit.status));
         }
-        Ok(Ok(Played { seed, held: output.status.success(), said }))
+        Ok(Ok(SeedResult { seed, passed: exit.status.success(), stdout }))
     }
 }

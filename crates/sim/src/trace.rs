@@ -1,18 +1,18 @@
-//! What happened, in order: a hash of all of it, to see that a seed always plays the same, and its last lines, for people.
+//! The trace of a run: a hash of all lines, to verify determinism, and the last lines, for failure reports.
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use tokio::time::Instant;
 
-/// Lines that are kept.
-const LINES: usize = 400;
+/// Lines kept for failure reports.
+const MAX_LINES: usize = 400;
 
 struct Inner {
     began: Instant,
     hash: u64,
     count: u64,
     lines: VecDeque<String>,
-    loud: bool,
+    verbose: bool,
 }
 
 /// The record of one run.
@@ -21,10 +21,10 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Begins now; a loud one also prints every line at once.
+    /// Starts a trace at the current time. A verbose one also prints every line to stderr.
     #[must_use]
-    pub fn new(loud: bool) -> Self {
-        let inner = Inner { began: Instant::now(), hash: 0xcbf2_9ce4_8422_2325, count: 0, lines: VecDeque::new(), loud };
+    pub fn new(verbose: bool) -> Self {
+        let inner = Inner { began: Instant::now(), hash: 0xcbf2_9ce4_8422_2325, count: 0, lines: VecDeque::new(), verbose };
         Self { inner: Mutex::new(inner) }
     }
 
@@ -42,10 +42,10 @@ impl Trace {
             inner.hash = (inner.hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
         }
         inner.count += 1;
-        if inner.loud {
+        if inner.verbose {
             eprintln!("{line}");
         }
-        if inner.lines.len() == LINES {
+        if inner.lines.len() == MAX_LINES {
             inner.lines.pop_front();
         }
         inner.lines.push_back(line);

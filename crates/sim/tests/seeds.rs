@@ -1,31 +1,30 @@
-//! The simulation itself, and the store under it: it plays the same for the same seed, what it has found stays mended, planted bugs
-//! are caught, and new seeds hold.
+//! Runs the simulation: it is deterministic, regression seeds and new seeds pass, and every planted bug is caught.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
-use tricorn_sim::runner::{Job, Played};
+use tricorn_sim::runner::{Job, SeedResult};
 use tricorn_store::{MUTATIONS, Mutation};
 
-/// Seeds that a planted bug is given to be found by.
-const MOST: u64 = 1000;
+/// A planted bug must be caught within this many seeds.
+const MAX_SEEDS: u64 = 1000;
 
 fn job(mutation: Option<&str>) -> Job {
     Job { program: PathBuf::from(env!("CARGO_BIN_EXE_tricorn-sim")), mutation: mutation.map(ToOwned::to_owned), faults: None, at_once: 0 }
 }
 
-/// Plays all of them, and expects that each holds, and that something happened.
-fn all_hold(seeds: impl IntoIterator<Item = u64>) -> u64 {
+/// Asserts that all seeds pass and commit a reasonable number of entries. Returns how many ran.
+fn run_passing_seeds(seeds: impl IntoIterator<Item = u64>) -> u64 {
     let (job, mut count) = (job(None), 0);
     let mut failed = None;
     let mut committed = 0;
-    job.play(seeds, |played| {
+    job.run_seeds(seeds, |finished| {
         count += 1;
-        committed += played.field("committed").and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
-        if !played.held {
-            failed = Some(format!("{}again: {}", played.said, job.again(played.seed)));
+        committed += finished.field("committed").and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
+        if !finished.passed {
+            failed = Some(format!("{}reproduce with: {}", finished.stdout, job.reproduce_command(finished.seed)));
         }
-        played.held
+        finished.passed
     })
     .unwrap();
     assert!(failed.is_none(), "{}", failed.unwrap_or_default());
@@ -34,46 +33,46 @@ fn all_hold(seeds: impl IntoIterator<Item = u64>) -> u64 {
 }
 
 #[test]
-fn a_seed_plays_the_same_in_every_process() {
-    let mut said: Vec<(u64, String)> = Vec::new();
+fn seed_is_deterministic_across_processes() {
+    let mut outputs: Vec<(u64, String)> = Vec::new();
     let seeds = (1..=3).chain(1..=3).chain(1..=3);
     job(None)
-        .play(seeds, |Played { seed, said: now, .. }| {
-            said.push((*seed, now.clone()));
+        .run_seeds(seeds, |SeedResult { seed, stdout: now, .. }| {
+            outputs.push((*seed, now.clone()));
             true
         })
         .unwrap();
-    assert_eq!(said.len(), 9);
-    said.sort();
-    for same in said.chunks(3) {
+    assert_eq!(outputs.len(), 9);
+    outputs.sort();
+    for same in outputs.chunks(3) {
         assert!(same[0].1.contains("hash="), "{}", same[0].1);
         assert!(same[0] == same[1] && same[1] == same[2], "{same:?}");
     }
 }
 
 #[test]
-fn what_was_found_stays_mended() {
+fn regression_seeds_pass() {
     let seeds = include_str!("../regressions.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     let seeds: Vec<u64> = seeds.map(|line| line.split(' ').next().unwrap().parse().expect(line)).collect();
-    assert_eq!(all_hold(seeds.iter().copied()), seeds.len() as u64);
+    assert_eq!(run_passing_seeds(seeds.iter().copied()), seeds.len() as u64);
 }
 
 #[test]
-fn a_few_seeds_hold() {
-    assert_eq!(all_hold(10_000..10_008), 8);
+fn a_few_seeds_pass() {
+    assert_eq!(run_passing_seeds(10_000..10_008), 8);
 }
 
 #[test]
 #[ignore = "long: make test-long"]
-fn seeds_hold() {
+fn many_seeds_pass() {
     // As many as there is time for; `make sim SEEDS=100000` for more.
     let until = Instant::now() + Duration::from_secs(150);
-    let count = all_hold((10_000..).take_while(|_| Instant::now() < until));
-    println!("{count} seeds held");
+    let count = run_passing_seeds((10_000..).take_while(|_| Instant::now() < until));
+    println!("{count} seeds passed");
     assert!(count > 20, "only {count} seeds in that time");
 }
 
-/// The kinds of trouble that a planted bug needs, where among all kinds they come at the right moment only once in hundreds of seeds.
+/// The faults that a planted bug needs, for bugs that the full mix of faults triggers only once in hundreds of seeds.
 fn faults_for(mutation: Mutation) -> Option<&'static str> {
     match mutation {
         Mutation::LostTruncation => Some("Restart,Partition"),
@@ -91,12 +90,12 @@ fn planted_bugs_are_caught() {
         let name = format!("{mutation:?}");
         let (began, mut tried, mut caught) = (Instant::now(), 0, None);
         Job { faults: faults_for(mutation).map(ToOwned::to_owned), ..job(Some(&name)) }
-            .play(1..=MOST, |played| {
+            .run_seeds(1..=MAX_SEEDS, |finished| {
                 tried += 1;
-                if let Some(by) = played.broken() {
+                if let Some(by) = finished.violation() {
                     caught.get_or_insert(by.to_owned());
                 }
-                played.held
+                finished.passed
             })
             .unwrap();
         let by = caught.unwrap_or_else(|| panic!("{name} was not caught by {tried} seeds"));

@@ -1,9 +1,9 @@
-//! What a server has applied only grows while it runs (Raft, section 5.3: the commit index increases monotonically, and entries are
-//! applied in log order). A restart may go back to what was durable, and to nothing before that.
+//! A server's applied index only grows while it runs (Raft, section 5.3: the commit index increases monotonically, and entries are
+//! applied in log order). A restart may go back to the last durable state.
 
 use super::Invariant;
 use crate::event::Event;
-use crate::ledger::Ledger;
+use crate::model::Model;
 use std::collections::BTreeMap;
 
 /// The last entry that each running member has applied.
@@ -17,7 +17,7 @@ impl Invariant for CommitMonotonic {
         "commit is monotonic"
     }
 
-    fn before(&mut self, event: &Event, _ledger: &Ledger, _now_ms: u64) -> Result<(), String> {
+    fn before(&mut self, event: &Event, _ledger: &Model, _now_ms: u64) -> Result<(), String> {
         let (member, meta) = match event {
             Event::Started { member, .. } => {
                 self.applied.remove(member);

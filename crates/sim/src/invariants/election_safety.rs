@@ -2,10 +2,10 @@
 
 use super::Invariant;
 use crate::event::Event;
-use crate::ledger::Ledger;
+use crate::model::Model;
 use std::collections::BTreeMap;
 
-/// Who was said to lead each term.
+/// The leader of each term, as seen in committed votes.
 #[derive(Default)]
 pub struct ElectionSafety {
     leaders: BTreeMap<u64, u64>,
@@ -16,7 +16,7 @@ impl Invariant for ElectionSafety {
         "election safety"
     }
 
-    fn before(&mut self, event: &Event, _ledger: &Ledger, _now_ms: u64) -> Result<(), String> {
+    fn before(&mut self, event: &Event, _ledger: &Model, _now_ms: u64) -> Result<(), String> {
         let Event::Voted { member, vote } = event else { return Ok(()) };
         if !vote.committed {
             return Ok(());

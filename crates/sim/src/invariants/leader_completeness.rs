@@ -1,10 +1,10 @@
 //! Leader Completeness: if a log entry is committed in a given term, then that entry will be present in the logs of the leaders for
-//! all higher-numbered terms (Raft, figure 3 and section 5.4). Seen when the first entry of a term is written: it stands behind
-//! everything that was committed before, and nothing committed later in an older term may stand at its place.
+//! all higher-numbered terms (Raft, figure 3 and section 5.4). This is checked when the first entry of a term is written: it must come
+//! after all entries committed so far.
 
 use super::Invariant;
 use crate::event::Event;
-use crate::ledger::Ledger;
+use crate::model::Model;
 
 /// The newest term that has entries.
 #[derive(Default)]
@@ -17,19 +17,19 @@ impl Invariant for LeaderCompleteness {
         "leader completeness"
     }
 
-    fn before(&mut self, event: &Event, ledger: &Ledger, _now_ms: u64) -> Result<(), String> {
+    fn before(&mut self, event: &Event, model: &Model, _now_ms: u64) -> Result<(), String> {
         let Event::Logged { member, rows } = event else { return Ok(()) };
         for row in rows {
             if row.term <= self.term {
                 continue;
             }
             self.term = row.term;
-            if row.index < ledger.length() {
+            if row.index < model.length() {
                 return Err(format!(
-                    "term {} begins at entry {} in the log of s{member}, and {} entries have been committed before",
+                    "term {} starts at entry {} in the log of s{member}, but {} entries were already committed",
                     row.term,
                     row.index,
-                    ledger.length()
+                    model.length()
                 ));
             }
         }

@@ -1,13 +1,13 @@
-//! Membership is sound: there is no moment at which two disjoint majorities could decide (Raft, section 6). Every majority of one
-//! committed configuration has a member in common with every majority of the next. None is joint: the store would not finish such a change.
+//! Membership changes are safe: two disjoint majorities can never both decide (Raft, section 6). Every majority of one committed
+//! configuration intersects every majority of the next. No configuration is joint, because the store would not complete such a change.
 
 use super::Invariant;
 use crate::event::Event;
-use crate::ledger::Ledger;
+use crate::model::Model;
 use std::collections::BTreeSet;
 use tricorn_proto::peer::Membership;
 
-/// How many configurations have been looked at.
+/// The number of configurations checked so far.
 #[derive(Default)]
 pub struct MembershipSound {
     seen: usize,
@@ -17,14 +17,14 @@ fn is_quorum(members: &Membership, of: &BTreeSet<u64>) -> bool {
     members.voters.iter().all(|set| set.ids.iter().filter(|id| of.contains(id)).count() > set.ids.len() / 2)
 }
 
-/// Whether some quorum of one lies beside some quorum of the other.
+/// Whether some quorum of one configuration is disjoint from some quorum of the other.
 fn disjoint(one: &Membership, other: &Membership) -> bool {
-    let everybody: BTreeSet<u64> = one.voters.iter().chain(&other.voters).flat_map(|set| set.ids.iter().copied()).collect();
-    let everybody: Vec<u64> = everybody.into_iter().collect();
-    (0_u32..1 << everybody.len().min(16)).any(|chosen| {
+    let voters: BTreeSet<u64> = one.voters.iter().chain(&other.voters).flat_map(|set| set.ids.iter().copied()).collect();
+    let voters: Vec<u64> = voters.into_iter().collect();
+    (0_u32..1 << voters.len().min(16)).any(|chosen| {
         let (mut inside, mut outside) = (BTreeSet::new(), BTreeSet::new());
-        for (place, id) in everybody.iter().enumerate() {
-            if chosen & (1 << place) == 0 {
+        for (bit, id) in voters.iter().enumerate() {
+            if chosen & (1 << bit) == 0 {
                 outside.insert(*id)
             } else {
                 inside.insert(*id)
@@ -39,12 +39,12 @@ impl Invariant for MembershipSound {
         "membership is sound"
     }
 
-    fn after(&mut self, _event: &Event, ledger: &Ledger, _now_ms: u64) -> Result<(), String> {
-        while self.seen < ledger.memberships.len() {
+    fn after(&mut self, _event: &Event, model: &Model, _now_ms: u64) -> Result<(), String> {
+        while self.seen < model.memberships.len() {
             let now = self.seen;
             self.seen += 1;
             let Some(((_, before), (index, after))) =
-                now.checked_sub(1).and_then(|last| ledger.memberships.get(last)).zip(ledger.memberships.get(now))
+                now.checked_sub(1).and_then(|last| model.memberships.get(last)).zip(model.memberships.get(now))
             else {
                 continue;
             };
@@ -52,7 +52,9 @@ impl Invariant for MembershipSound {
                 return Err(format!("the configuration of entry {index} is joint: {after:?}"));
             }
             if after.voters.iter().any(|set| set.ids.is_empty()) || disjoint(before, after) {
-                return Err(format!("the configuration of entry {index} can decide without the one before: {before:?}, {after:?}"));
+                return Err(format!(
+                    "the configuration of entry {index} has a quorum disjoint from the previous one: {before:?}, {after:?}"
+                ));
             }
         }
         Ok(())

@@ -1,12 +1,11 @@
-//! Reads are linearizable (etcd's KV API guarantees; Raft, section 8): what a read shows is the state at one revision, and that
-//! revision is no older than anything that had happened when it was asked for. Serializable reads have no such floor, and show the
-//! state at one revision all the same.
+//! Reads are linearizable (etcd's KV API guarantees; Raft, section 8): a read returns the state at one revision, which is at least the
+//! newest revision applied anywhere when the read started. A serializable read may be older, but is still the state at one revision.
 
 use super::Invariant;
 use crate::event::Event;
-use crate::ledger::Ledger;
+use crate::model::Model;
 
-/// Everything it needs is in the ledger.
+/// Checks read responses against the model.
 pub struct Reads;
 
 impl Invariant for Reads {
@@ -14,15 +13,15 @@ impl Invariant for Reads {
         "reads are linearizable"
     }
 
-    fn after(&mut self, event: &Event, ledger: &Ledger, _now_ms: u64) -> Result<(), String> {
-        let Event::Read { request, floor, revision, kvs } = event else { return Ok(()) };
-        if !request.serializable && revision < floor {
-            return Err(format!("a read shows revision {revision}, and {floor} had happened when it was asked for"));
+    fn after(&mut self, event: &Event, model: &Model, _now_ms: u64) -> Result<(), String> {
+        let Event::Read { request, min_revision, revision, kvs } = event else { return Ok(()) };
+        if !request.serializable && revision < min_revision {
+            return Err(format!("a read returned revision {revision}, but {min_revision} was applied before it started"));
         }
-        if *revision > ledger.revision() {
-            return Err(format!("a read shows revision {revision}, and only {} has happened", ledger.revision()));
+        if *revision > model.revision() {
+            return Err(format!("a read returned revision {revision}, but the newest is {}", model.revision()));
         }
-        let right = ledger.range_at(&request.key, &request.range_end, *revision);
-        if *kvs == right { Ok(()) } else { Err(format!("a read at revision {revision} shows {kvs:?}, and there is {right:?}")) }
+        let expected = model.range_at(&request.key, &request.range_end, *revision);
+        if *kvs == expected { Ok(()) } else { Err(format!("a read at revision {revision} returned {kvs:?}, expected {expected:?}")) }
     }
 }

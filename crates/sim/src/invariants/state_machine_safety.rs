@@ -1,12 +1,12 @@
 //! State Machine Safety: if a server has applied a log entry at a given index to its state machine, no other server will ever apply
-//! a different log entry for the same index (Raft, figure 3 and section 5.4.3). For entries the ledger says so itself; a snapshot must
-//! not hold what nobody has applied.
+//! a different log entry for the same index (Raft, figure 3 and section 5.4.3). The model checks this for applied entries. This
+//! invariant covers snapshots, which must end at a committed entry.
 
 use super::Invariant;
 use crate::event::Event;
-use crate::ledger::Ledger;
+use crate::model::Model;
 
-/// Everything it needs is in the ledger.
+/// Checks installed snapshots against the model.
 pub struct StateMachineSafety;
 
 impl Invariant for StateMachineSafety {
@@ -14,12 +14,15 @@ impl Invariant for StateMachineSafety {
         "state machine safety"
     }
 
-    fn after(&mut self, event: &Event, ledger: &Ledger, _now_ms: u64) -> Result<(), String> {
+    fn after(&mut self, event: &Event, model: &Model, _now_ms: u64) -> Result<(), String> {
         let Event::Installed { member, meta } = event else { return Ok(()) };
         let last = meta.last.unwrap_or_default();
-        match ledger.term_at(last.index) {
+        match model.term_at(last.index) {
             Some(term) if term == last.term => Ok(()),
-            known => Err(format!("s{member} has a snapshot up to entry {} of term {}, where others have {known:?}", last.index, last.term)),
+            known => Err(format!(
+                "s{member} has a snapshot up to entry {} of term {}, but the committed term is {known:?}",
+                last.index, last.term
+            )),
         }
     }
 }

@@ -1,12 +1,12 @@
-//! A server votes for at most one candidate in a given term, and its term never goes back (Raft, sections 5.1 and 5.2): what it has
-//! written down of a vote and synced holds over a restart, unless its log is lost.
+//! A server votes for at most one candidate per term, and its term never decreases (Raft, sections 5.1 and 5.2). A synced vote survives a
+//! restart, unless the log is lost.
 
 use super::Invariant;
 use crate::event::Event;
-use crate::ledger::Ledger;
+use crate::model::Model;
 use std::collections::BTreeMap;
 
-/// The last vote of each member: term, candidate, and whether that one leads.
+/// The last vote of each member: term, candidate, and whether the candidate has won.
 #[derive(Default)]
 pub struct VoteKept {
     votes: BTreeMap<usize, (u64, u64, bool)>,
@@ -17,8 +17,8 @@ impl Invariant for VoteKept {
         "a vote is kept"
     }
 
-    fn before(&mut self, event: &Event, _ledger: &Ledger, _now_ms: u64) -> Result<(), String> {
-        if let Event::Forgot { member } = event {
+    fn before(&mut self, event: &Event, _ledger: &Model, _now_ms: u64) -> Result<(), String> {
+        if let Event::LogRemoved { member } = event {
             self.votes.remove(member);
         }
         let Event::Voted { member, vote } = event else { return Ok(()) };
@@ -30,7 +30,7 @@ impl Invariant for VoteKept {
         if now.0 > before.0 || now.1 == before.1 {
             return Ok(());
         }
-        // Whoever leads may be followed by those who voted for another.
+        // A member may follow the elected leader even though it voted for another candidate.
         if now.2 && !before.2 {
             return Ok(());
         }

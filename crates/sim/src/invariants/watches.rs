@@ -4,11 +4,11 @@
 
 use super::Invariant;
 use crate::event::Event;
-use crate::ledger::Ledger;
+use crate::model::Model;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// What each watch is about, and how far it has come.
+/// Each watch's key range, and the last revision that it has seen.
 #[derive(Default)]
 pub struct Watches {
     watches: BTreeMap<usize, ((Bytes, Bytes), i64)>,
@@ -19,7 +19,7 @@ impl Invariant for Watches {
         "watches are ordered and complete"
     }
 
-    fn after(&mut self, event: &Event, ledger: &Ledger, _now_ms: u64) -> Result<(), String> {
+    fn after(&mut self, event: &Event, model: &Model, _now_ms: u64) -> Result<(), String> {
         match event {
             Event::WatchBegan { watch, range, seen } => {
                 self.watches.insert(*watch, (range.clone(), *seen));
@@ -27,32 +27,32 @@ impl Invariant for Watches {
             }
             Event::Watched { watch, revision, changes } => {
                 let Some((range, seen)) = self.watches.get_mut(watch) else { return Ok(()) };
-                let mut right = ledger.changes(range, *seen, *revision);
-                match (right.next(), right.next()) {
+                let mut committed = model.changes(range, *seen, *revision);
+                match (committed.next(), committed.next()) {
                     (Some((at, expected)), None) if at == *revision && expected == *changes => {}
                     (Some((at, _)), _) if at < *revision => {
-                        return Err(format!("watch {watch} had seen {seen} and is told {revision}: {at} is missing"));
+                        return Err(format!("watch {watch} went from revision {seen} to {revision} and missed {at}"));
                     }
-                    (expected, _) => return Err(format!("watch {watch} is told {changes:?} at {revision}, and there is {expected:?}")),
+                    (expected, _) => return Err(format!("watch {watch} got {changes:?} at revision {revision}, expected {expected:?}")),
                 }
-                drop(right);
+                drop(committed);
                 *seen = *revision;
                 Ok(())
             }
             Event::Progressed { watch, revision } => {
                 let Some((range, seen)) = self.watches.get_mut(watch) else { return Ok(()) };
-                if let Some((at, _)) = ledger.changes(range, *seen, *revision).next() {
-                    return Err(format!("watch {watch} had seen {seen} and is told that it is at {revision}: {at} is missing"));
+                if let Some((at, _)) = model.changes(range, *seen, *revision).next() {
+                    return Err(format!("watch {watch} reported progress from revision {seen} to {revision} and missed {at}"));
                 }
                 *seen = (*seen).max(*revision);
                 Ok(())
             }
             Event::WatchCompacted { watch, compacted } => {
                 let Some((_, seen)) = self.watches.get(watch) else { return Ok(()) };
-                if *compacted > ledger.compacted || seen + 1 >= *compacted {
+                if *compacted > model.compacted || seen + 1 >= *compacted {
                     return Err(format!(
-                        "watch {watch} had seen {seen} and is told that {compacted} is compacted; it is {}",
-                        ledger.compacted
+                        "watch {watch} at revision {seen} was canceled with compacted revision {compacted}; the model's is {}",
+                        model.compacted
                     ));
                 }
                 Ok(())

@@ -1,13 +1,13 @@
-//! No acknowledged write is lost, none that was refused happens, and none happens twice (etcd's KV API guarantees: atomicity and
-//! durability). A transaction that looks at a key first succeeds only if the key was as it said.
+//! No acknowledged write is lost, no rejected write is applied, and no write is applied twice (etcd's KV API guarantees: atomicity and
+//! durability). A compare-and-swap succeeds only if the key had the expected revision.
 
 use super::Invariant;
-use crate::event::{Event, Told};
-use crate::ledger::Ledger;
+use crate::event::{Event, WriteOutcome};
+use crate::model::Model;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-/// Values whose writes were refused for certain.
+/// The values of writes that were definitely rejected.
 #[derive(Default)]
 pub struct Writes {
     refused: BTreeSet<Bytes>,
@@ -18,23 +18,23 @@ impl Invariant for Writes {
         "writes are kept"
     }
 
-    fn after(&mut self, event: &Event, ledger: &Ledger, _now_ms: u64) -> Result<(), String> {
-        let Event::Wrote { value, told, revision, expected, .. } = event else { return Ok(()) };
+    fn after(&mut self, event: &Event, model: &Model, _now_ms: u64) -> Result<(), String> {
+        let Event::Wrote { value, outcome, revision, expected, .. } = event else { return Ok(()) };
         let name = String::from_utf8_lossy(value);
-        match told {
-            Told::Nothing => Ok(()),
-            Told::Refused => {
+        match outcome {
+            WriteOutcome::Unknown => Ok(()),
+            WriteOutcome::Rejected => {
                 self.refused.insert(value.clone());
                 Ok(())
             }
-            Told::Done => {
-                let all = ledger.written.get(value).map(Vec::as_slice).unwrap_or_default();
+            WriteOutcome::Acknowledged => {
+                let all = model.written.get(value).map(Vec::as_slice).unwrap_or_default();
                 let Some(write) = all.iter().find(|write| write.revision == *revision) else {
-                    return Err(format!("{name} was acknowledged at revision {revision}, and is not there: {all:?}"));
+                    return Err(format!("{name} was acknowledged at revision {revision} but is not committed there: {all:?}"));
                 };
                 match expected {
                     Some(expected) if *expected != write.found => {
-                        Err(format!("{name} was to replace revision {expected}, and replaced {}", write.found))
+                        Err(format!("{name} expected revision {expected} but replaced {}", write.found))
                     }
                     _ => Ok(()),
                 }
@@ -42,15 +42,15 @@ impl Invariant for Writes {
         }
     }
 
-    fn at_end(&mut self, ledger: &Ledger) -> Result<(), String> {
-        for (value, all) in &ledger.written {
+    fn at_end(&mut self, model: &Model) -> Result<(), String> {
+        for (value, all) in &model.written {
             let done = all.iter().filter(|write| write.revision > 0).count();
             let name = String::from_utf8_lossy(value);
             if done > 1 {
                 return Err(format!("{name} was written {done} times: {all:?}"));
             }
             if done > 0 && self.refused.contains(value) {
-                return Err(format!("{name} was refused, and happened: {all:?}"));
+                return Err(format!("{name} was rejected but applied: {all:?}"));
             }
         }
         Ok(())

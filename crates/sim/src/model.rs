@@ -1,5 +1,5 @@
-//! What the group has decided, as an onlooker knows it: which entry stands at which place, and what comes of applying each of
-//! them once, in order.
+//! The reference model: the committed log as reconstructed from members' writes, and the state that results from applying each entry once,
+//! in order.
 
 use crate::event::LogRow;
 use bytes::Bytes;
@@ -14,54 +14,54 @@ use tricorn_proto::peer;
 use tricorn_proto::peer::command::Op;
 use tricorn_store::{Disk, Engine, MemoryDisk, Purpose};
 
-/// A committed command with a value that only one write has.
+/// A committed write, identified by its unique value.
 #[derive(Debug, Clone)]
 pub struct Written {
-    /// Its place in the log.
+    /// Its log index.
     pub index: u64,
     /// Its term.
     pub term: u64,
-    /// The revision it made; 0 when it was refused.
+    /// The revision that it created, or 0 if it was rejected.
     pub revision: i64,
     /// The modification revision of its key just before.
     pub found: i64,
 }
 
-/// The end of a lease.
+/// The revocation of a lease.
 #[derive(Debug, Clone, Copy)]
-pub struct Ended {
+pub struct Revocation {
     /// When it was first applied anywhere.
     pub at_ms: u64,
-    /// The leader said that its time was up; otherwise a client ended it.
+    /// Whether the leader expired it. Otherwise a client revoked it.
     pub expired: bool,
 }
 
-/// The onlooker's copy.
-pub struct Ledger {
-    /// Every entry that was ever written to any log: the term before it, and the entry.
+/// The committed log and the resulting state.
+pub struct Model {
+    /// Every entry ever written to any log: (index, term) => (term of the previous entry, encoded entry).
     rows: BTreeMap<(u64, u64), (Option<u64>, Bytes)>,
     /// The term of each committed entry, by index.
     committed: Vec<u64>,
     revisions: Vec<i64>,
     machine: Machine,
     engine: Arc<dyn Engine>,
-    /// What happened at each revision.
+    /// The events of each revision.
     pub events: BTreeMap<i64, Vec<Event>>,
-    /// What each key was from which revision on.
+    /// The versions of each key, with the revision at which each began.
     history: BTreeMap<Bytes, Vec<(i64, Option<KeyValue>)>>,
-    /// Commands by their value; more than one is too many.
+    /// Committed writes by their value. More than one successful write per value is a violation.
     pub written: BTreeMap<Bytes, Vec<Written>>,
-    /// Leases that have ended.
-    pub ended: BTreeMap<i64, Ended>,
+    /// Revoked leases.
+    pub revoked: BTreeMap<i64, Revocation>,
     /// Committed configurations, with their index.
     pub memberships: Vec<(u64, peer::Membership)>,
-    /// What people may want to know of what was applied last.
-    pub news: Vec<String>,
-    /// The highest revision up to which history has been given up.
+    /// Trace lines about newly applied entries, which the checker drains.
+    pub trace_lines: Vec<String>,
+    /// The compacted revision.
     pub compacted: i64,
 }
 
-/// The value that names a command, if it has one.
+/// The key and the unique value that a command puts, if any.
 fn value_of(op: Option<&Op>) -> Option<(Bytes, Bytes)> {
     match op? {
         Op::Put(put) => Some((put.key.clone(), put.value.clone())),
@@ -73,8 +73,8 @@ fn value_of(op: Option<&Op>) -> Option<(Bytes, Bytes)> {
     }
 }
 
-impl Ledger {
-    /// Nothing has been decided yet.
+impl Model {
+    /// An empty model.
     pub fn new() -> Result<Self, String> {
         let engine = MemoryDisk::default().open("ledger", Purpose::State).map_err(|error| error.to_string())?;
         let machine = Machine::load(engine.view().map_err(|error| error.to_string())?.as_ref()).map_err(|error| error.to_string())?;
@@ -87,26 +87,26 @@ impl Ledger {
             events: BTreeMap::new(),
             history: BTreeMap::new(),
             written: BTreeMap::new(),
-            ended: BTreeMap::new(),
+            revoked: BTreeMap::new(),
             memberships: Vec::new(),
-            news: Vec::new(),
+            trace_lines: Vec::new(),
             compacted: -1,
         })
     }
 
-    /// What is known of an entry.
+    /// The term of the previous entry, and the encoded entry.
     #[must_use]
     pub fn row(&self, index: u64, term: u64) -> Option<&(Option<u64>, Bytes)> {
         self.rows.get(&(index, term))
     }
 
-    /// Remembers an entry; what is known already stays.
-    pub fn remember(&mut self, row: &LogRow) {
-        let known = self.rows.entry((row.index, row.term)).or_insert((row.before, row.entry.clone()));
-        known.0 = known.0.or(row.before);
+    /// Records an entry, keeping what is already known about it.
+    pub fn record_entry(&mut self, row: &LogRow) {
+        let known = self.rows.entry((row.index, row.term)).or_insert((row.previous_term, row.entry.clone()));
+        known.0 = known.0.or(row.previous_term);
     }
 
-    /// The number of committed entries, which is the index behind the last of them.
+    /// The number of committed entries, which is also the next index to commit.
     #[must_use]
     pub fn length(&self) -> u64 {
         self.committed.len() as u64
@@ -130,14 +130,14 @@ impl Ledger {
         self.machine.revision()
     }
 
-    /// The checksum of everything.
+    /// The HashKV of the newest revision.
     pub fn hash(&self) -> Result<u32, String> {
         let view = self.engine.view().map_err(|error| error.to_string())?;
         let reader = Reader::open(view.as_ref()).map_err(|error| error.to_string())?;
         Ok(reader.hash(0).map_err(|error| error.to_string())?.hash)
     }
 
-    /// Leases that live.
+    /// The ids of all live leases.
     pub fn leases(&self) -> Result<Vec<i64>, String> {
         let view = self.engine.view().map_err(|error| error.to_string())?;
         let reader = Reader::open(view.as_ref()).map_err(|error| error.to_string())?;
@@ -159,7 +159,7 @@ impl Ledger {
         inside.filter_map(|key| self.key_at(key, revision).cloned()).collect()
     }
 
-    /// What happened inside a range behind `after` up to `upto`.
+    /// The events in a key range with revisions in `after + 1..=upto`.
     pub fn changes<'a>(&'a self, range: &'a (Bytes, Bytes), after: i64, upto: i64) -> impl Iterator<Item = (i64, Vec<Event>)> + 'a {
         let inside = |event: &&Event| event.kv.as_ref().is_some_and(|kv| Span::new(&range.0, &range.1).contains(&kv.key));
         let bounds = (Bound::Excluded(after), Bound::Excluded(upto.max(after).saturating_add(1)));
@@ -169,33 +169,33 @@ impl Ledger {
         })
     }
 
-    /// The entries up to this one are committed: finds them by walking back, and applies what is new.
+    /// Commits the log up to this entry: follows its predecessors back to the committed prefix, and applies the new entries.
     pub fn commit(&mut self, index: u64, term: u64, now_ms: u64) -> Result<(), String> {
         if let Some(known) = self.term_at(index) {
             return if known == term {
                 Ok(())
             } else {
-                Err(format!("entry {index} of term {term} was applied, and elsewhere that of term {known}"))
+                Err(format!("entry {index} was applied with term {term}, but elsewhere with term {known}"))
             };
         }
         let mut chain = Vec::new();
-        let (mut at, mut its) = (index, term);
+        let (mut at, mut entry_term) = (index, term);
         loop {
-            let Some((before, entry)) = self.row(at, its) else {
-                return Err(format!("entry {at} of term {its} was applied, and no log holds it"));
+            let Some((before, entry)) = self.row(at, entry_term) else {
+                return Err(format!("entry {at} of term {entry_term} was applied but is in no log"));
             };
-            chain.push((its, entry.clone()));
+            chain.push((entry_term, entry.clone()));
             if at == self.length() {
                 let last = at.checked_sub(1).and_then(|last| self.term_at(last));
                 if *before != last && before.is_some() {
                     return Err(format!(
-                        "entry {at} of term {its} was applied behind one of term {before:?}, and elsewhere that was of term {last:?}"
+                        "entry {at} of term {entry_term} was applied after an entry of term {before:?}, but the committed one has term {last:?}"
                     ));
                 }
                 break;
             }
-            let Some(before) = before else { return Err(format!("nobody knows what stands before entry {at} of term {its}")) };
-            (at, its) = (at - 1, *before);
+            let Some(before) = before else { return Err(format!("the predecessor of entry {at} of term {entry_term} is unknown")) };
+            (at, entry_term) = (at - 1, *before);
         }
         for (term, entry) in chain.into_iter().rev() {
             self.apply(term, &entry, now_ms)?;
@@ -210,7 +210,7 @@ impl Ledger {
             None => {}
             Some(peer::entry::Payload::Membership(members)) => {
                 let voters: Vec<&Vec<u64>> = members.voters.iter().map(|set| &set.ids).collect();
-                self.news.push(format!("{} members, voters {voters:x?}", members.members.len()));
+                self.trace_lines.push(format!("{} members, voters {voters:x?}", members.members.len()));
                 self.memberships.push((index, members));
             }
             Some(peer::entry::Payload::Command(command)) => {
@@ -232,8 +232,8 @@ impl Ledger {
     }
 
     fn run(&mut self, command: &peer::Command, place: Place, now_ms: u64) -> Result<(), String> {
-        let named = value_of(command.op.as_ref());
-        let found = named.as_ref().and_then(|(key, _)| self.key_at(key, i64::MAX)).map_or(0, |kv| kv.mod_revision);
+        let put = value_of(command.op.as_ref());
+        let found = put.as_ref().and_then(|(key, _)| self.key_at(key, i64::MAX)).map_or(0, |kv| kv.mod_revision);
         let before = self.machine.revision();
         let engine = self.engine.clone();
         let view = engine.view().map_err(|error| error.to_string())?;
@@ -248,7 +248,7 @@ impl Ledger {
         if !applied.events.is_empty() {
             self.events.insert(applied.revision, applied.events);
         }
-        if let Some((_, value)) = named {
+        if let Some((_, value)) = put {
             let revision = if applied.answer.is_ok() && applied.revision > before { applied.revision } else { 0 };
             self.written.entry(value).or_default().push(Written { index: place.index, term: place.term, revision, found });
         }
@@ -256,11 +256,13 @@ impl Ledger {
             match change {
                 LeaseChange::Revoked(id) => {
                     let expired = command.fence.is_some();
-                    self.ended.insert(id, Ended { at_ms: now_ms, expired });
-                    self.news.push(format!("lease {id:x} ended, expired {expired}, by entry {}", place.index));
+                    self.revoked.insert(id, Revocation { at_ms: now_ms, expired });
+                    self.trace_lines.push(format!("lease {id:x} ended, expired {expired}, by entry {}", place.index));
                 }
-                LeaseChange::Granted(lease) => self.news.push(format!("lease {:x} granted for {} s", lease.id, lease.granted)),
-                LeaseChange::Marked(lease) => self.news.push(format!("lease {:x} marked with {} s", lease.id, lease.remaining)),
+                LeaseChange::Granted(lease) => self.trace_lines.push(format!("lease {:x} granted for {} s", lease.id, lease.granted)),
+                LeaseChange::Marked(lease) => {
+                    self.trace_lines.push(format!("lease {:x} checkpointed with {} s", lease.id, lease.remaining))
+                }
             }
         }
         self.compacted = self.compacted.max(self.machine.compacted());

@@ -1,4 +1,4 @@
-//! Bodies of requests at etcd's door: the gateway's JSON, and gRPC's frames with and without gzip.
+//! Fuzz targets for request bodies of the etcd API: the gateway's JSON, and gRPC frames with and without gzip.
 
 use std::io::Write;
 use std::sync::LazyLock;
@@ -15,7 +15,7 @@ use tricorn_proto::etcdserverpb::{TxnRequest, WatchRequest};
 
 use crate::seeds;
 
-/// A transaction with all that can be in one, and a stream of requests for watches.
+/// Seeds: a transaction that uses every feature, and a stream of watch requests.
 pub fn jsons() -> Result<Vec<Vec<u8>>> {
     let put = json!({"request_put": {"key": "a2V5", "value": "dmFs\ndWU=", "lease": "7", "prev_kv": true}});
     let range = json!({"requestRange": {"key": "AA==", "range_end": "AA==", "limit": 3, "sort_order": "DESCEND", "sort_target": 4}});
@@ -31,12 +31,12 @@ pub fn json(bytes: &[u8]) -> bool {
         == [true; 2]
 }
 
-/// What the gateway passes on, the service goes on to read.
+/// Whether the gateway accepts the JSON and the service can decode the messages that it produces.
 fn is_read_as<M: Message + Default>(kind: &str, bytes: &[u8]) -> bool {
     inspect_json(kind, bytes).is_ok_and(|messages| messages.into_iter().all(|message| M::decode(message).is_ok()))
 }
 
-/// Each request alone, and twice in a row of which one is compressed.
+/// Seeds: each request alone, and twice in a row with the first compressed.
 pub fn bodies() -> Result<Vec<Vec<u8>>> {
     let framed = |flag: u8, message: &[u8]| anyhow::Ok([&[flag][..], &u32::try_from(message.len())?.to_be_bytes(), message].concat());
     let mut bodies = Vec::new();
@@ -53,6 +53,6 @@ pub fn frames(bytes: &[u8]) -> bool {
     static RUNTIME: LazyLock<Option<Runtime>> = LazyLock::new(|| Builder::new_current_thread().build().ok());
     let read = |is_gzip| -> Option<Vec<Bytes>> { RUNTIME.as_ref()?.block_on(inspect_grpc(bytes, is_gzip)).ok() };
     let (plain, inflated) = (read(false), read(true));
-    assert!(plain.is_none() || plain == inflated, "what is not compressed is the same whatever the headers say");
+    assert!(plain.is_none() || plain == inflated, "uncompressed frames must not depend on the encoding header");
     inflated.is_some()
 }

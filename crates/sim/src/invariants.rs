@@ -1,4 +1,4 @@
-//! What must hold, whatever fails: one file each, with the property that it comes from.
+//! The safety properties that must hold under any fault. Each has its own file, which names its source.
 
 mod applied_once;
 mod commit_monotonic;
@@ -15,30 +15,30 @@ mod watches;
 mod writes;
 
 use crate::event::Event;
-use crate::ledger::Ledger;
+use crate::model::Model;
 
-/// Something that must hold.
+/// A property that is checked on every event.
 pub trait Invariant: Send {
-    /// What it is called.
+    /// The name in failure reports.
     fn name(&self) -> &'static str;
 
-    /// Looks at an event before the ledger has taken it in.
-    fn before(&mut self, _event: &Event, _ledger: &Ledger, _now_ms: u64) -> Result<(), String> {
+    /// Checks an event before the model is updated with it.
+    fn before(&mut self, _event: &Event, _ledger: &Model, _now_ms: u64) -> Result<(), String> {
         Ok(())
     }
 
-    /// Looks at an event once the ledger has taken it in.
-    fn after(&mut self, _event: &Event, _ledger: &Ledger, _now_ms: u64) -> Result<(), String> {
+    /// Checks an event after the model is updated with it.
+    fn after(&mut self, _event: &Event, _ledger: &Model, _now_ms: u64) -> Result<(), String> {
         Ok(())
     }
 
-    /// Looks at everything once nothing happens any more.
-    fn at_end(&mut self, _ledger: &Ledger) -> Result<(), String> {
+    /// Checks the model at the end of the run.
+    fn at_end(&mut self, _ledger: &Model) -> Result<(), String> {
         Ok(())
     }
 }
 
-/// All of them.
+/// All invariants.
 #[must_use]
 pub fn all() -> Vec<Box<dyn Invariant>> {
     vec![

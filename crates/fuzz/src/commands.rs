@@ -1,4 +1,4 @@
-//! Commands as a log has them, one after the other on one state. What a member cannot apply, none can: it would stop the whole group.
+//! The fuzz target for sequences of log commands. A command that one member cannot apply would stop every member of the cluster.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -15,10 +15,10 @@ use tricorn_store::{Disk, MemoryDisk, Purpose};
 
 use crate::seeds;
 
-/// More would only take longer.
-const MOST: usize = 64;
+/// Longer sequences would only slow the fuzzer down.
+const MAX_COMMANDS: usize = 64;
 
-/// Commands of every kind: by the cluster itself, and by a user who has been given some keys.
+/// Seeds: commands of every kind, once as internal requests and once by a user with access to some keys.
 pub fn seeds() -> Result<Vec<Vec<u8>>> {
     use auth_command::Op::{Enable, RoleAdd, RoleGrantPermission, UserAdd, UserGrantRole};
     let mut ops = seeds::operations();
@@ -45,44 +45,46 @@ pub fn seeds() -> Result<Vec<Vec<u8>>> {
     Ok(histories.map(|commands| Commands { commands }.encode_to_vec()).to_vec())
 }
 
-/// Applies those that a proposer would let into the log; whether any was not refused.
+/// Applies the commands that a proposer would accept. Returns whether any succeeded.
 pub fn read(bytes: &[u8]) -> bool {
     let Ok(Commands { commands }) = Commands::decode(Bytes::copy_from_slice(bytes)) else { return false };
     let is_proposed = |command: &Command| match &command.op {
-        // No client can bring about these.
+        // No client can cause these.
         None | Some(Op::Auth(AuthCommand { op: None }) | Op::Group(_)) => false,
-        // An operator may take revisions to their end; all of a history together must not.
-        Some(Op::Bump(bump)) => bump.by < i64::MAX / (2 * MOST as i64),
+        // An operator could exhaust the revision range, so keep the sum of all bumps below that.
+        Some(Op::Bump(bump)) => bump.by < i64::MAX / (2 * MAX_COMMANDS as i64),
         Some(_) => check_command(command, Limits::default()).is_ok(),
     };
-    let taken = apply(commands.into_iter().filter_map(|command| Command::decode(command).ok()).filter(is_proposed).take(MOST));
-    assert!(taken.is_ok(), "{taken:?}");
-    taken.unwrap_or_default()
+    let accepted = apply(commands.into_iter().filter_map(|command| Command::decode(command).ok()).filter(is_proposed).take(MAX_COMMANDS));
+    assert!(accepted.is_ok(), "{accepted:?}");
+    accepted.unwrap_or_default()
 }
 
 fn apply(commands: impl Iterator<Item = Command>) -> Result<bool> {
     let engine = MemoryDisk::default().open("state", Purpose::State)?;
-    let (mut machine, mut taken) = (Machine::load(engine.view()?.as_ref())?, false);
+    let (mut machine, mut accepted) = (Machine::load(engine.view()?.as_ref())?, false);
     for (index, command) in (1..).zip(commands) {
         let view = engine.view()?;
         let mut pending = Pending::new(view.as_ref());
         let applied = machine.apply(&mut pending, &command, Place { term: 1, index });
         match &applied.answer {
-            Ok(_) => taken = true,
-            Err(error) => assert!(!error.is_local() && pending.bytes() == 0, "a refusal leaves no rows, and no member stops: {error}"),
+            Ok(_) => accepted = true,
+            Err(error) => {
+                assert!(!error.is_local() && pending.bytes() == 0, "a rejected command must not write or stop the member: {error}")
+            }
         }
         pending.sweep(2)?;
         pending.store(|changes| engine.write(changes, false))?;
         compare(&machine, &applied, engine.view()?.as_ref())?;
     }
-    Ok(taken)
+    Ok(accepted)
 }
 
-/// Who starts from the rows, and who watches from the past, must come to what the one that has applied knows.
+/// Checks that a restart from the stored rows, and a watch from history, agree with the machine that applied the command.
 fn compare(machine: &Machine, applied: &Applied, view: &dyn View) -> Result<()> {
     let (loaded, reader) = (Machine::load(view)?, Reader::open(view)?);
-    let told = |machine: &Machine| (machine.revision(), machine.compacted(), machine.alarms().to_vec(), machine.quota(), machine.auth());
-    assert_eq!(told(&loaded), told(machine));
+    let summary = |machine: &Machine| (machine.revision(), machine.compacted(), machine.alarms().to_vec(), machine.quota(), machine.auth());
+    assert_eq!(summary(&loaded), summary(machine));
     if !applied.events.is_empty() {
         let history = reader.history(applied.revision, Span::From(b"\0"), HistoryLimits::default())?;
         let read = history.revisions.iter().flat_map(|(_, events)| events);
@@ -90,12 +92,12 @@ fn compare(machine: &Machine, applied: &Applied, view: &dyn View) -> Result<()> 
     }
     let everything = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
     let mut leased: Vec<_> = reader.range(&everything)?.kvs.into_iter().filter(|kv| kv.lease != 0).map(|kv| (kv.lease, kv.key)).collect();
-    let mut held = Vec::new();
+    let mut attached = Vec::new();
     for lease in reader.leases()? {
-        held.extend(reader.lease_keys(lease.id)?.into_iter().map(|key| (lease.id, key)));
+        attached.extend(reader.lease_keys(lease.id)?.into_iter().map(|key| (lease.id, key)));
     }
     leased.sort();
-    held.sort();
-    assert_eq!(leased, held, "every key that has a lease ends with it, and no other");
+    attached.sort();
+    assert_eq!(leased, attached, "the keys attached to leases must be exactly the keys that have a lease");
     Ok(())
 }
