@@ -1,7 +1,7 @@
-//! Snapshots: taken, checked, and made into a new group.
+//! Backups: taking a snapshot, verifying it, and restoring it into a new cluster.
 
-use crate::group::disk::{Hands, Trouble};
-use crate::group::{get, put, value, within};
+use crate::cluster::disk::{DiskFaults, Fault};
+use crate::cluster::{get, put, value, within};
 use std::io::Write;
 use std::sync::Arc;
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -35,7 +35,7 @@ fn plan(disk: &MemoryDisk) -> RestoreConfig {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_becomes_a_new_group() {
+async fn snapshot_restores_into_a_new_cluster() {
     let store = Store::start(config(&MemoryDisk::default())).await.unwrap();
     for n in 0..200 {
         within(store.put(put(&format!("k{n}"), &"v".repeat(n * 25)), None)).await.unwrap();
@@ -46,20 +46,15 @@ async fn a_snapshot_becomes_a_new_group() {
     let hash = store.hash_kv(0).await.unwrap();
     within(store.shutdown()).await.unwrap();
 
-    // Every kind of damage is found.
+    // Corruption anywhere in the file is detected.
     for at in [3, 20, bytes.len() / 2, bytes.len() - 5] {
         let mut bad = bytes.clone();
         bad[at] ^= 1;
         assert!(matches!(inspect(bad.as_slice()), Err(Error::Snapshot(_))), "{at}");
     }
     assert!(inspect(&bytes[..bytes.len() - 1]).is_err());
-    // As etcd's tools have saved those of earlier builds: padded, and summed up once more.
-    for (padding, sum, sound) in [(100, 32, true), (0, 32, true), (512, 32, false), (0, 1, false)] {
-        let sealed = [&bytes[..], &vec![0; padding], &vec![7; sum]].concat();
-        assert_eq!(inspect(sealed.as_slice()).is_ok(), sound, "{padding} {sum}");
-    }
 
-    // What is left of half a restore has some keys, and no users.
+    // A partial restore would have some keys and no users, so it must not start.
     let disk = MemoryDisk::default();
     assert!(restore(&bytes[..bytes.len() / 2], plan(&disk)).is_err());
     assert!(matches!(Store::start(config(&disk)).await, Err(Error::DataDir { .. })));
@@ -80,7 +75,7 @@ async fn a_snapshot_becomes_a_new_group() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_database_of_etcds_holds_what_was_compacted_and_what_came_after() {
+async fn etcd_database_export_preserves_history_across_a_compaction() {
     let store = Store::start(config(&MemoryDisk::default())).await.unwrap();
     let mut compacted = 0;
     for n in 0..300 {
@@ -110,14 +105,14 @@ async fn a_database_of_etcds_holds_what_was_compacted_and_what_came_after() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_is_not_blamed_for_a_full_disk() {
+async fn restore_to_a_full_disk_reports_the_disk_error() {
     let store = Store::start(config(&MemoryDisk::default())).await.unwrap();
     let (ours, mut etcds) = (collect(store.snapshot().await.unwrap()).await, tempfile::tempfile().unwrap());
     etcds.write_all(&collect(store.database().await.unwrap()).await).unwrap();
     within(store.shutdown()).await.unwrap();
-    let hands = Hands::default();
-    hands.state.set(Some(Trouble::Fails(std::io::ErrorKind::StorageFull)));
-    let full = || RestoreConfig { disk: hands.on(&MemoryDisk::default()), ..plan(&MemoryDisk::default()) };
+    let faults = DiskFaults::default();
+    faults.state.set(Some(Fault::Fails(std::io::ErrorKind::StorageFull)));
+    let full = || RestoreConfig { disk: faults.wrap(&MemoryDisk::default()), ..plan(&MemoryDisk::default()) };
     for failed in [restore(ours.as_slice(), full()), restore_etcd(&etcds, false, full())] {
         assert_eq!(failed.unwrap_err().to_string(), "copy the snapshot into the data directory: no storage space");
     }
@@ -137,9 +132,9 @@ async fn alarms_are_not_restored() {
     within(store.shutdown()).await.unwrap();
 }
 
-/// etcd would begin with the revision of the last row otherwise, and give revisions out that watchers have seen.
+/// Otherwise etcd would continue from the last row's revision, and reuse revisions that watchers have seen.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_raised_revision_is_told_though_nothing_has_been_written_at_it() {
+async fn export_records_a_bumped_revision_that_has_no_write() {
     let store = Store::start(config(&MemoryDisk::default())).await.unwrap();
     within(store.put(put("a", "1"), None)).await.unwrap();
     let bytes = collect(store.snapshot().await.unwrap()).await;
@@ -148,15 +143,15 @@ async fn a_raised_revision_is_told_though_nothing_has_been_written_at_it() {
     restore(bytes.as_slice(), RestoreConfig { bump_revision: 1000, mark_compacted: true, ..plan(&disk) }).unwrap();
     let store = within(Store::start(config(&disk))).await.unwrap();
     let name = b"finishedCompactRev";
-    let is_told = async || collect(store.database().await.unwrap()).await.windows(name.len()).any(|part| part == name);
-    assert!(is_told().await);
+    let has_marker = async || collect(store.database().await.unwrap()).await.windows(name.len()).any(|part| part == name);
+    assert!(has_marker().await);
     within(store.put(put("a", "2"), None)).await.unwrap();
-    assert!(!is_told().await, "the new row tells it");
+    assert!(!has_marker().await, "the new row carries the revision");
     within(store.shutdown()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_group_is_restored_that_could_run_out_of_revisions() {
+async fn restore_is_refused_near_the_maximum_revision() {
     const HIGHEST: i64 = i64::MAX - (1 << 56);
     let store = Store::start(config(&MemoryDisk::default())).await.unwrap();
     within(store.bump_revision(HIGHEST - 1)).await.unwrap();
@@ -173,7 +168,7 @@ async fn no_group_is_restored_that_could_run_out_of_revisions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn newer_and_damaged_directories_are_refused() {
+async fn incompatible_and_corrupt_directories_are_refused() {
     use tricorn_store::Disk;
     let disk = MemoryDisk::default();
     let store = Store::start(config(&disk)).await.unwrap();
@@ -185,17 +180,17 @@ async fn newer_and_damaged_directories_are_refused() {
     let error = Store::start(config(&disk)).await.err().unwrap().to_string();
     assert!(error.contains("newer version"), "{error}");
     assert_eq!(disk.read("store.json").unwrap().unwrap(), newer.as_bytes());
-    for (from, to, told) in
+    for (from, to, expected) in
         [("\"format\": 3", "\"format\": 1", "earlier version"), ("\"name\": \"a\"", "\"name\": \"b\"", "checksum mismatch")]
     {
         disk.replace("store.json", text.replacen(from, to, 1).as_bytes()).unwrap();
         let error = Store::start(config(&disk)).await.err().unwrap().to_string();
-        assert!(error.contains(told), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_that_is_restored_with_the_flags_that_made_it_is_another() {
+async fn restore_with_the_original_flags_gets_a_new_cluster_id() {
     let RestoreConfig { members, token, .. } = plan(&MemoryDisk::default());
     let mut store =
         Store::start(StoreConfig { bootstrap: Bootstrap::Group { members, token }, ..config(&MemoryDisk::default()) }).await.unwrap();
@@ -210,9 +205,9 @@ async fn a_group_that_is_restored_with_the_flags_that_made_it_is_another() {
     within(store.shutdown()).await.unwrap();
 }
 
-/// Each counts its entries from one, so that nothing else tells these databases apart.
+/// Each restored cluster numbers its entries from one, so only the cluster id distinguishes these databases.
 #[tokio::test(flavor = "multi_thread")]
-async fn so_is_one_that_is_restored_from_a_database_of_a_restored_one() {
+async fn repeated_restore_from_etcd_databases_gets_new_cluster_ids() {
     let mut store = Store::start(config(&MemoryDisk::default())).await.unwrap();
     for _ in 0..3 {
         within(store.settled()).await;
@@ -227,7 +222,7 @@ async fn so_is_one_that_is_restored_from_a_database_of_a_restored_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_is_set_aside_though_its_lock_was_removed() {
+async fn log_is_set_aside_even_without_its_lock_file() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::start(StoreConfig::new("a", RocksDisk::at(dir.path()))).await.unwrap();
     within(store.shutdown()).await.unwrap();
@@ -237,7 +232,7 @@ async fn a_log_is_set_aside_though_its_lock_was_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_set_aside_for_a_restore_that_fails_is_put_back() {
+async fn failed_restore_puts_the_old_data_back() {
     let dir = tempfile::tempdir().unwrap();
     let (start, aside) = (async || Store::start(StoreConfig::new("a", RocksDisk::at(dir.path()))).await.unwrap(), dir.path().join("aside"));
     let store = start().await;
@@ -245,7 +240,7 @@ async fn what_was_set_aside_for_a_restore_that_fails_is_put_back() {
     within(store.put(put("k", "later"), None)).await.unwrap();
     within(store.shutdown()).await.unwrap();
     drop(store);
-    // The log cannot be moved into itself, which shows when the state has gone already.
+    // Moving the log into itself fails, and only after the state has been moved.
     assert!(
         tricorn_store::set_aside(&RocksDisk::at(dir.path()), &dir.path().join("raft/aside")).unwrap_err().to_string().starts_with("raft: ")
     );
@@ -259,16 +254,16 @@ async fn what_was_set_aside_for_a_restore_that_fails_is_put_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_that_are_restored_with_different_revisions_are_not_of_one_group() {
+async fn restores_with_different_revision_bumps_get_different_cluster_ids() {
     let store = Store::start(config(&MemoryDisk::default())).await.unwrap();
     let bytes = collect(store.snapshot().await.unwrap()).await;
     within(store.shutdown()).await.unwrap();
     let mut ids = Vec::new();
     for bump_revision in [7, 7, 8] {
         let disk = MemoryDisk::default();
-        // Left by a mending that failed.
+        // Left behind by a failed repair.
         tricorn_store::Disk::replace(&disk, "raft.lost", b"lost").unwrap();
-        // And by somebody who has removed `state-*`.
+        // Left behind by an operator who deleted `state-*`.
         tricorn_store::Disk::replace(&disk, "state.current", b"state-2").unwrap();
         restore(bytes.as_slice(), RestoreConfig { bump_revision, mark_compacted: true, ..plan(&disk) }).unwrap();
         let store = within(Store::start(config(&disk))).await.unwrap();

@@ -1,4 +1,4 @@
-//! One contract for every disk.
+//! The contract of the `Disk` and `Engine` traits, checked against every implementation.
 
 use bytes::Bytes;
 use std::io::Write;
@@ -36,7 +36,7 @@ fn contract(disk: &dyn Disk) {
         assert_eq!(keys(after.as_ref(), table, "", None), ["a", "c", "d", "e"]);
         assert_eq!(keys(after.as_ref(), table, "b", Some("d")), ["c"]);
         assert!(keys(after.as_ref(), table, "d", Some("b")).is_empty());
-        assert_eq!(keys(after.as_ref(), Table::LOG, "", None), ["a"], "tables are apart");
+        assert_eq!(keys(after.as_ref(), Table::LOG, "", None), ["a"], "tables are separate");
         assert_eq!(after.get(table, b"b").unwrap(), None);
         assert_eq!(after.get(table, b"e").unwrap().unwrap(), "", "empty is not absent");
         drop((before, after));
@@ -74,13 +74,13 @@ fn contract(disk: &dyn Disk) {
 }
 
 #[test]
-fn rocksdb_keeps_the_contract() {
+fn rocksdb_satisfies_the_engine_contract() {
     let dir = tempfile::tempdir().unwrap();
     contract(&RocksDisk::at(dir.path().join("not/there/yet")));
 }
 
 #[test]
-fn memory_keeps_the_contract() {
+fn memory_disk_satisfies_the_engine_contract() {
     contract(&MemoryDisk::default());
 }
 
@@ -97,12 +97,12 @@ fn a_crash_loses_exactly_what_was_not_synced() {
 }
 
 #[test]
-fn nobody_else_may_look_into_what_is_stored() {
+fn engine_directories_are_private() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().unwrap();
     let disk = RocksDisk::at(dir.path());
     for (name, purpose) in [("raft", Purpose::Log), ("state-1", Purpose::State)] {
-        // A build before this one let everybody in.
+        // An existing directory that others can read.
         std::fs::create_dir(dir.path().join(name)).unwrap();
         drop(disk.open(name, purpose).unwrap());
         assert_eq!(std::fs::metadata(dir.path().join(name)).unwrap().permissions().mode() & 0o777, 0o700, "{name}");
@@ -110,10 +110,10 @@ fn nobody_else_may_look_into_what_is_stored() {
 }
 
 #[tokio::test]
-async fn the_low_memory_profile_stores_smaller_values_apart_from_their_records() {
+async fn low_memory_profile_lowers_the_blob_threshold() {
     use tricorn_proto::etcdserverpb::{PutRequest, RangeRequest};
     use tricorn_store::{Store, StoreConfig};
-    for (is_thrifty, bytes, is_apart) in [(true, 1023, false), (true, 1024, true), (false, 1024, false), (false, 4096, true)] {
+    for (is_thrifty, bytes, is_blob) in [(true, 1023, false), (true, 1024, true), (false, 1024, false), (false, 4096, true)] {
         let dir = tempfile::tempdir().unwrap();
         let disk = || RocksDisk::new(dir.path(), RocksOptions { is_thrifty, ..RocksOptions::default() });
         let store = Store::start(StoreConfig::new("a", disk())).await.unwrap();
@@ -123,6 +123,6 @@ async fn the_low_memory_profile_stores_smaller_values_apart_from_their_records()
         store.shutdown().await.unwrap();
         drop(store);
         let record = disk().open("state-1", Purpose::State).unwrap().peek(Table::CURRENT, b"k").unwrap().unwrap();
-        assert_eq!((record.len() < bytes, found.kvs[0].value.len()), (is_apart, bytes), "{is_thrifty}");
+        assert_eq!((record.len() < bytes, found.kvs[0].value.len()), (is_blob, bytes), "{is_thrifty}");
     }
 }

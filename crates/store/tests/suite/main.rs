@@ -1,18 +1,18 @@
-//! The store: one member and three.
+//! Integration tests of the store, with single members and with clusters.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod auth;
+mod backpressure;
 mod backup;
-mod damage;
-mod damaged_log;
-mod distance;
+mod cluster;
+mod corrupt_log;
+mod corruption;
+mod disk_space;
 mod engines;
 mod failing_disk;
-mod group;
-mod group_of_three;
+mod latency;
 mod lost_quorum;
 mod membership;
-mod mending;
-mod pressure;
-mod room;
+mod repair;
+mod replication;
 mod single;

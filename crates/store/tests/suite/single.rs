@@ -65,7 +65,7 @@ async fn puts_reads_transactions_and_watches() {
     for value in ["5", "6"] {
         store.put(put("other", value), None).await.unwrap();
     }
-    // Of a time before it begins a watch is told nothing, not even that nothing happened.
+    // A watch reports no progress for revisions before its start.
     assert_eq!(within(early.next()).await.unwrap(), WatchMessage::Progress { revision: 6 });
     let mut past = store.watch(WatchOptions { key: "k1".into(), start_revision: 3, ..WatchOptions::default() });
     assert!(matches!(within(past.next()).await.unwrap(), WatchMessage::Events { revision: 3, .. }));
@@ -78,8 +78,8 @@ async fn puts_reads_transactions_and_watches() {
     store.shutdown().await.unwrap();
 }
 
-/// The next message, for one who only looks again and again whether it is there: what is waited for is dropped each time.
-async fn glance(watch: &mut Watcher) -> Option<WatchMessage> {
+/// Polls for the next message with a new future each time, to check that `Watcher::next` is cancel-safe.
+async fn next_with_cancellation(watch: &mut Watcher) -> Option<WatchMessage> {
     loop {
         if let Some(message) = watch.next().now_or_never() {
             return message;
@@ -89,7 +89,7 @@ async fn glance(watch: &mut Watcher) -> Option<WatchMessage> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_wants_to_know_what_was_before_is_told_however_much_goes_at_once() {
+async fn prev_kv_is_delivered_even_for_a_large_delete() {
     let store = Store::start(StoreConfig::new("a", MemoryDisk::default())).await.unwrap();
     let large = "x".repeat(1 << 20);
     for n in 10..50 {
@@ -101,19 +101,21 @@ async fn whoever_wants_to_know_what_was_before_is_told_however_much_goes_at_once
     let (all, some, bare) = (watch("k", true), watch("k45", true), watch("k", false));
     let delete = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), ..DeleteRangeRequest::default() };
     within(store.delete_range(delete, None)).await.unwrap();
-    for (mut watch, events, told) in [(all, 40, 40), (some, 5, 5), (bare, 40, 0)] {
-        // What is asked for meanwhile comes behind it.
+    for (mut watch, events, with_prev_kv) in [(all, 40, 40), (some, 5, 5), (bare, 40, 0)] {
+        // A progress notification requested now must come after the events.
         watch.request_progress();
-        let Some(WatchMessage::Events { revision: 42, events: seen }) = within(glance(&mut watch)).await else { panic!("no events") };
+        let Some(WatchMessage::Events { revision: 42, events: seen }) = within(next_with_cancellation(&mut watch)).await else {
+            panic!("no events")
+        };
         let whole = seen.iter().filter(|event| event.prev_kv.as_ref().is_some_and(|kv| kv.value.len() == large.len())).count();
-        assert_eq!((seen.len(), whole), (events, told));
-        assert_eq!(within(glance(&mut watch)).await, Some(WatchMessage::Progress { revision: 42 }));
+        assert_eq!((seen.len(), whole), (events, with_prev_kv));
+        assert_eq!(within(next_with_cancellation(&mut watch)).await, Some(WatchMessage::Progress { revision: 42 }));
     }
     store.shutdown().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_database_raises_the_alarm_and_lets_room_be_made() {
+async fn exceeding_the_quota_raises_nospace_and_still_allows_deletes() {
     let mut config = StoreConfig::new("a", MemoryDisk::default());
     config.quota_bytes = 64 << 10;
     let store = Store::start(config).await.unwrap();
@@ -136,7 +138,7 @@ async fn a_full_database_raises_the_alarm_and_lets_room_be_made() {
     let revision = deleted.header.unwrap().revision;
     store.compact(CompactionRequest { revision, physical: true }).await.unwrap();
     store.defragment().await.unwrap();
-    // There is room, and nobody has said so yet.
+    // Space is free again, but the alarm has not been disarmed.
     assert!(no_space(&store.put(put("k", "small"), None).await.unwrap_err()));
     let off = AlarmRequest { action: AlarmAction::Deactivate.into(), member_id: alarm.member_id, alarm: alarm.alarm };
     store.alarm(off).await.unwrap();
@@ -159,7 +161,7 @@ async fn a_stale_writer_is_fenced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_acknowledged_survives_restart_and_crash() {
+async fn acknowledged_writes_survive_a_crash() {
     let disk = MemoryDisk::default();
     let open = |disk: &MemoryDisk| Store::start(StoreConfig::new("a", disk.clone()));
     let store = open(&disk).await.unwrap();
@@ -177,7 +179,7 @@ async fn what_was_acknowledged_survives_restart_and_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_expired_lease_takes_its_keys_along() {
+async fn expired_lease_deletes_its_keys() {
     let store = Store::start(StoreConfig::new("a", MemoryDisk::default())).await.unwrap();
     let lease = within(store.lease_grant(LeaseGrantRequest { ttl: 1, id: 7 })).await.unwrap();
     assert_eq!((lease.id, lease.ttl), (7, 2));
@@ -194,12 +196,12 @@ async fn an_expired_lease_takes_its_keys_along() {
     assert_eq!(store.lease_keep_alive(7).await.unwrap().ttl, 0);
     let counted = store.counters();
     let leases = || [&counted.granted_leases, &counted.revoked_leases, &counted.expired_leases].map(|one| one.get());
-    crate::group::until("its life is counted", async || leases() == [1, 1, 1]).await;
+    crate::cluster::until("the lease is counted", async || leases() == [1, 1, 1]).await;
     store.shutdown().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_has_stopped_has_let_go_of_its_disk() {
+async fn shutdown_releases_the_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     for round in 0..20 {
         // RocksDB locks its directory for as long as any thread uses it.

@@ -1,4 +1,4 @@
-//! A log whose bits have flipped is refused where nobody can mend it: what was acknowledged and can no longer be read must not be forgotten in silence.
+//! A member that has no peer to repair its corrupt log refuses to start, so that acknowledged writes are never lost silently.
 
 use bytes::Bytes;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ async fn fill(dir: &Path, puts: usize) {
     store.shutdown().await.unwrap();
 }
 
-/// The file that holds everything, and where that ends: behind it there is room.
+/// The only log file, and where its data ends. Preallocated zeros follow.
 fn first_file(dir: &Path) -> (PathBuf, usize) {
     let path = dir.join("raft/00000001.wal");
     let end = std::fs::read(&path).unwrap().iter().rposition(|byte| *byte != 0).unwrap() + 1;
@@ -23,7 +23,7 @@ fn first_file(dir: &Path) -> (PathBuf, usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn flipped_bits_in_the_log_are_told() {
+async fn flipped_bit_in_the_log_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     fill(dir.path(), 100).await;
     let (log, end) = first_file(dir.path());
@@ -31,19 +31,19 @@ async fn flipped_bits_in_the_log_are_told() {
     bytes[end / 2] ^= 1;
     std::fs::write(&log, bytes).unwrap();
     let refused = Store::start(StoreConfig::new("a", RocksDisk::at(dir.path()))).await.err().expect("a damaged log is refused");
-    let said = refused.to_string();
-    assert!(matches!(refused, Error::Disk { .. }) && said.contains("Corruption") && said.contains("00000001.wal"), "{said}");
+    let message = refused.to_string();
+    assert!(matches!(refused, Error::Disk { .. }) && message.contains("Corruption") && message.contains("00000001.wal"), "{message}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_that_is_gone_is_not_begun_anew_unless_by_force() {
+async fn missing_log_is_refused_unless_a_new_cluster_is_forced() {
     let dir = tempfile::tempdir().unwrap();
     fill(dir.path(), 3).await;
     std::fs::remove_dir_all(dir.path().join("raft")).unwrap();
     let refused =
         Store::start(StoreConfig::new("a", RocksDisk::at(dir.path()))).await.err().expect("it has forgotten its votes").to_string();
     assert!(refused.contains("the log is gone"), "{refused}");
-    // Nobody answers to that.
+    // There is no peer that could serve the repair that this marker requests.
     std::fs::write(dir.path().join("raft.lost"), "").unwrap();
     let mut config = StoreConfig::new("a", RocksDisk::at(dir.path()));
     config.force_new_cluster = true;
@@ -54,7 +54,7 @@ async fn a_log_that_is_gone_is_not_begun_anew_unless_by_force() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_that_was_cut_off_by_a_power_cut_is_not_damage() {
+async fn torn_final_write_is_not_corruption() {
     let dir = tempfile::tempdir().unwrap();
     fill(dir.path(), 100).await;
     let (log, end) = first_file(dir.path());
@@ -68,10 +68,10 @@ async fn a_write_that_was_cut_off_by_a_power_cut_is_not_damage() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_founder_that_has_lost_log_and_state_does_not_found_its_group_again() {
+async fn initial_member_that_lost_log_and_state_does_not_bootstrap_again() {
     let dir = tempfile::tempdir().unwrap();
     fill(dir.path(), 3).await;
-    // To clear away what looks like a stale lock harms nothing.
+    // An engine is still found after an operator deletes what looks like a stale lock file.
     std::fs::rename(dir.path().join("state-1"), dir.path().join("state-2")).unwrap();
     std::fs::remove_file(dir.path().join("state-2/LOCK")).unwrap();
     assert!(RocksDisk::at(dir.path()).engines().unwrap().contains(&"state-2".to_owned()));

@@ -1,8 +1,8 @@
-//! Members in one process, on loopback sockets, with mutual TLS.
+//! A test cluster in one process, on loopback sockets with mutual TLS.
 
 pub mod disk;
 
-use crate::group::disk::Hands;
+use crate::cluster::disk::DiskFaults;
 use bytes::Bytes;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::RootCertStore;
@@ -33,22 +33,22 @@ pub async fn within<T>(what: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(30), what).await.expect("in time")
 }
 
-/// Asks again until the answer is yes.
+/// Polls a condition until it holds, and panics after a deadline.
 pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(30);
     while !holds().await {
-        assert!(Instant::now() < deadline, "never: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// For many members, or few elections: other tests use the machine, too, and nobody should lose the leader by their doing.
-pub fn calm() -> Timing {
+/// Long election timeouts, so that load from other tests does not cause elections.
+pub fn stable_timing() -> Timing {
     Timing { election: (Duration::from_millis(500), Duration::from_secs(1)), ..Timing::default() }
 }
 
 pub fn tls() -> PeerTls {
-    #[expect(deprecated, reason = "it has no post-quantum key exchange: decision 50")]
+    #[expect(deprecated, reason = "ring's own provider has no post-quantum key exchange, which this test does not need")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let ca_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut ca = CertificateParams::new(Vec::<String>::new()).unwrap();
@@ -78,60 +78,60 @@ pub fn tls() -> PeerTls {
     PeerTls { server: Some(Arc::new(server)), client: Arc::new(client), callers: None }
 }
 
-pub struct Seat {
+pub struct Node {
     pub name: String,
-    /// It stays the seat's while nobody sits there: who asks is told at once that nobody is at home.
+    /// Stays reserved while the member is down, so that connections are refused at once.
     pub port: Port,
-    /// How the others get there, if they are far away.
+    /// A proxy that adds latency, if the cluster has any.
     detour: Option<Detour>,
     pub storage: Arc<dyn tricorn_store::Disk>,
     pub memory: Option<MemoryDisk>,
-    /// On its disk, when that is in memory.
-    pub hands: Hands,
+    /// Fault injection, for in-memory disks.
+    pub faults: DiskFaults,
     pub store: Option<Store>,
 }
 
-pub struct Group {
-    pub seats: Vec<Seat>,
+pub struct Cluster {
+    pub nodes: Vec<Node>,
     pub tls: PeerTls,
     pub timing: Timing,
-    /// For those that are started from now on; zero for never.
+    /// Applies to members started from now on. Zero disables scrubbing.
     pub scrub_interval: Duration,
-    /// So many began it; those behind them came later.
-    founders: usize,
+    /// The number of initial members. Later nodes join.
+    initial_members: usize,
     round_trip: Option<Duration>,
     dir: Option<tempfile::TempDir>,
 }
 
-impl Group {
-    /// Three members; on RocksDB with `real`, otherwise on memory disks.
-    pub async fn of_three(real: bool, timing: Timing) -> Self {
-        Self::of(3, real, timing).await
+impl Cluster {
+    /// Three members, on RocksDB or on in-memory disks.
+    pub async fn of_three(on_rocksdb: bool, timing: Timing) -> Self {
+        Self::of(3, on_rocksdb, timing).await
     }
 
-    /// The same with as many members as are wanted.
-    pub async fn of(founders: usize, real: bool, timing: Timing) -> Self {
-        Self::apart(None, founders, real, timing).await
+    /// The same with any number of members.
+    pub async fn of(initial_members: usize, on_rocksdb: bool, timing: Timing) -> Self {
+        Self::with_latency(None, initial_members, on_rocksdb, timing).await
     }
 
     /// The same with a `round_trip` between any two.
-    pub async fn apart(round_trip: Option<Duration>, founders: usize, real: bool, timing: Timing) -> Self {
-        let dir = real.then(|| tempfile::tempdir().unwrap());
-        let mut group = Self { seats: Vec::new(), tls: tls(), timing, scrub_interval: Duration::ZERO, founders, round_trip, dir };
-        (0..founders).for_each(|_| group.seat());
-        for n in 0..founders {
-            group.start(n).await;
+    pub async fn with_latency(round_trip: Option<Duration>, initial_members: usize, on_rocksdb: bool, timing: Timing) -> Self {
+        let dir = on_rocksdb.then(|| tempfile::tempdir().unwrap());
+        let mut cluster = Self { nodes: Vec::new(), tls: tls(), timing, scrub_interval: Duration::ZERO, initial_members, round_trip, dir };
+        (0..initial_members).for_each(|_| cluster.add_node());
+        for n in 0..initial_members {
+            cluster.start(n).await;
         }
-        group
+        cluster
     }
 
-    /// Has a member add one more, and starts that. It follows at first, and votes by itself as soon as it has caught up.
+    /// Adds a member through an existing one and starts it. It joins as a learner, and this waits for its automatic promotion.
     pub async fn join(&mut self, through: usize) -> usize {
-        self.seat();
-        let n = self.seats.len() - 1;
-        let (name, url) = (self.seats[n].name.clone(), self.url(n));
+        self.add_node();
+        let n = self.nodes.len() - 1;
+        let (name, url) = (self.nodes[n].name.clone(), self.url(n));
         let id = within(self.store(through).member_add(name, vec![url], Vec::new(), false)).await.unwrap();
-        until("it is known as one that follows", async || {
+        until("it is listed as a learner", async || {
             let listed = within(self.store(through).members(true)).await.unwrap();
             listed.iter().any(|member| member.id == id && member.is_learner)
         })
@@ -142,41 +142,41 @@ impl Group {
         n
     }
 
-    /// One more place.
-    pub fn seat(&mut self) {
+    /// Reserves a port and a disk for one more member, without starting it.
+    pub fn add_node(&mut self) {
         let port = Port::reserve().unwrap();
-        let (name, hands) = (format!("s{}", self.seats.len() + 1), Hands::default());
+        let (name, faults) = (format!("s{}", self.nodes.len() + 1), DiskFaults::default());
         let memory = self.dir.is_none().then(MemoryDisk::default);
         let storage = match (&self.dir, &memory) {
             (Some(dir), _) => Arc::new(RocksDisk::at(dir.path().join(&name))),
-            (None, Some(memory)) => hands.on(memory),
+            (None, Some(memory)) => faults.wrap(memory),
             (None, None) => unreachable!(),
         };
         let detour = self.round_trip.map(|round_trip| Detour::to(port.address(), round_trip).unwrap());
-        self.seats.push(Seat { name, port, detour, storage, memory, hands, store: None });
+        self.nodes.push(Node { name, port, detour, storage, memory, faults, store: None });
     }
 
     async fn start(&mut self, n: usize) {
-        let listener = TcpListener::bind(self.seats[n].port.address()).unwrap();
+        let listener = TcpListener::bind(self.nodes[n].port.address()).unwrap();
         let store = Store::start(self.config(n, PeerListen::Listener(listener))).await.unwrap();
-        self.seats[n].store = Some(store);
+        self.nodes[n].store = Some(store);
     }
 
     pub fn url(&self, n: usize) -> String {
-        let Seat { port, detour, .. } = &self.seats[n];
+        let Node { port, detour, .. } = &self.nodes[n];
         format!("https://{}", detour.as_ref().map_or(port.address(), Detour::address))
     }
 
     pub fn config(&self, n: usize, listen: PeerListen) -> StoreConfig {
-        let all = (0..self.seats.len()).map(|n| InitialMember { name: self.seats[n].name.clone(), peer_urls: vec![self.url(n)] });
-        let mut config = StoreConfig::new(self.seats[n].name.clone(), MemoryDisk::default());
-        // A directory is opened anew at each start, as a new process would.
-        let storage = &self.seats[n].storage;
+        let all = (0..self.nodes.len()).map(|n| InitialMember { name: self.nodes[n].name.clone(), peer_urls: vec![self.url(n)] });
+        let mut config = StoreConfig::new(self.nodes[n].name.clone(), MemoryDisk::default());
+        // Open a directory afresh at each start, as a new process would.
+        let storage = &self.nodes[n].storage;
         config.disk = storage.dir().map_or_else(|| storage.clone(), |dir| Arc::new(RocksDisk::at(dir)));
         config.peer_urls = vec![self.url(n)];
         config.client_urls = vec![format!("https://127.0.0.1:1{n}")];
-        config.bootstrap = if n < self.founders {
-            Bootstrap::Group { members: all.take(self.founders).collect(), token: "test".into() }
+        config.bootstrap = if n < self.initial_members {
+            Bootstrap::Group { members: all.take(self.initial_members).collect(), token: "test".into() }
         } else {
             Bootstrap::Join { peers: all.flat_map(|member| member.peer_urls).collect() }
         };
@@ -190,37 +190,37 @@ impl Group {
     }
 
     pub fn store(&self, n: usize) -> &Store {
-        self.seats[n].store.as_ref().unwrap()
+        self.nodes[n].store.as_ref().unwrap()
     }
 
-    /// The seat of the leader that has taken over fully.
+    /// Waits for an established leader, and returns its index.
     pub async fn leader(&self) -> usize {
         let mut found = None;
-        until("somebody leads", async || {
+        until("a leader is elected", async || {
             found =
-                (0..self.seats.len()).find(|n| self.seats[*n].store.as_ref().is_some_and(|store| store.leadership().borrow().is_leader));
+                (0..self.nodes.len()).find(|n| self.nodes[*n].store.as_ref().is_some_and(|store| store.leadership().borrow().is_leader));
             found.is_some()
         })
         .await;
         found.unwrap()
     }
 
-    /// Takes a member away at once: nothing of what it had not synced is kept, when its disk can tell.
+    /// Kills a member. An in-memory disk loses all unsynced writes.
     pub fn kill(&mut self, n: usize) {
-        let seat = &mut self.seats[n];
-        if let Some(memory) = &mut seat.memory {
+        let node = &mut self.nodes[n];
+        if let Some(memory) = &mut node.memory {
             *memory = memory.crash();
-            seat.storage = seat.hands.on(memory);
+            node.storage = node.faults.wrap(memory);
         }
-        // What waited is of a disk that is gone.
-        seat.hands.let_go();
-        seat.store = None;
+        // Release operations that are blocked on the old disk.
+        node.faults.clear();
+        node.store = None;
     }
 
-    /// Writes until a member's log has let go of all that it has now: who has not got that must be sent the state.
-    pub async fn outrun(&self, n: usize) {
+    /// Writes until a member has purged all its current log entries. A peer that lacks them then needs a snapshot.
+    pub async fn write_until_purged(&self, n: usize) {
         let last = self.store(n).status().last_index;
-        until("the log has gone", async || {
+        until("the log is purged", async || {
             for _ in 0..20 {
                 within(self.store(n).put(put("filler", "v"), None)).await.unwrap();
             }
@@ -231,35 +231,35 @@ impl Group {
 
     /// Gives a member that is off another disk.
     pub fn set_disk(&mut self, n: usize, disk: &MemoryDisk) {
-        let seat = &mut self.seats[n];
-        (seat.memory, seat.storage) = (Some(disk.clone()), seat.hands.on(disk));
+        let node = &mut self.nodes[n];
+        (node.memory, node.storage) = (Some(disk.clone()), node.faults.wrap(disk));
     }
 
     pub async fn stop(&mut self, n: usize) {
-        let store = self.seats[n].store.take().unwrap();
+        let store = self.nodes[n].store.take().unwrap();
         within(store.shutdown()).await.unwrap();
     }
 
-    /// Brings a member back on what it has, at the address it had.
-    pub async fn revive(&mut self, n: usize) {
+    /// Restarts a member with its disk and address.
+    pub async fn restart(&mut self, n: usize) {
         let mut fresh = None;
         until("the member comes back", async || {
-            let Ok(listener) = TcpListener::bind(self.seats[n].port.address()) else { return false };
+            let Ok(listener) = TcpListener::bind(self.nodes[n].port.address()) else { return false };
             match Store::start(self.config(n, PeerListen::Listener(listener))).await {
                 Ok(store) => fresh = Some(store),
-                // The old one may not have let go of its files yet.
+                // The previous instance may not have released its files yet.
                 Err(Error::Disk { .. }) => return false,
                 Err(error) => panic!("{error}"),
             }
             true
         })
         .await;
-        self.seats[n].store = fresh;
+        self.nodes[n].store = fresh;
     }
 
     pub async fn shutdown(mut self) {
-        for seat in &mut self.seats {
-            if let Some(store) = seat.store.take() {
+        for node in &mut self.nodes {
+            if let Some(store) = node.store.take() {
                 within(store.shutdown()).await.unwrap();
             }
         }

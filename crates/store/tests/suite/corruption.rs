@@ -1,6 +1,6 @@
-//! Files of a stopped member are damaged: whatever is served afterwards is right, or the member says what is wrong and serves nothing.
+//! Corrupts the files of a stopped member. Afterwards it must either serve correct data, or report the corruption and serve nothing.
 
-use crate::group::{get, put, within};
+use crate::cluster::{get, put, within};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use std::fs;
@@ -9,15 +9,15 @@ use std::time::Duration;
 use tricorn_store::{End, Store, StoreConfig, WatchMessage, WatchOptions};
 use tricorn_store_rocksdb::RocksDisk;
 
-/// One blow to one file.
+/// A way to corrupt one file.
 #[derive(Debug, Clone, Copy)]
-enum Blow {
-    /// One bit is turned.
+enum Corruption {
+    /// One bit is flipped.
     Flip,
-    /// What comes behind a point is gone.
-    Cut,
-    /// A page holds nothing.
-    Blank,
+    /// The file is truncated.
+    Truncate,
+    /// 512 bytes are zeroed.
+    Zero,
 }
 
 pub fn files(dir: &Path) -> Vec<PathBuf> {
@@ -26,7 +26,7 @@ pub fn files(dir: &Path) -> Vec<PathBuf> {
         let path = entry.unwrap().path();
         if path.is_dir() {
             found.extend(files(&path));
-        } else if fs::metadata(&path).unwrap().len() > 0 && !is_note(&path) {
+        } else if fs::metadata(&path).unwrap().len() > 0 && !is_unchecked(&path) {
             found.push(path);
         }
     }
@@ -34,21 +34,21 @@ pub fn files(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// What RocksDB writes for people, and never reads.
-fn is_note(path: &Path) -> bool {
+/// Files whose content does not matter to RocksDB.
+fn is_unchecked(path: &Path) -> bool {
     let name = path.file_name().unwrap().to_string_lossy();
     name == "LOCK" || name == "IDENTITY"
 }
 
-fn strike(path: &Path, blow: Blow, dice: &mut impl Rng) {
+fn corrupt(path: &Path, corruption: Corruption, rng: &mut impl Rng) {
     let mut bytes = fs::read(path).unwrap();
-    // A log file is mostly room for what is to come.
-    let held = bytes.iter().rposition(|byte| *byte != 0).map_or(bytes.len(), |last| last + 1);
-    let at = dice.random_range(0..held);
-    match blow {
-        Blow::Flip => bytes[at] ^= 1 << dice.random_range(0..8),
-        Blow::Cut => bytes.truncate(at),
-        Blow::Blank => {
+    // A log file is mostly preallocated zeros.
+    let used = bytes.iter().rposition(|byte| *byte != 0).map_or(bytes.len(), |last| last + 1);
+    let at = rng.random_range(0..used);
+    match corruption {
+        Corruption::Flip => bytes[at] ^= 1 << rng.random_range(0..8),
+        Corruption::Truncate => bytes.truncate(at),
+        Corruption::Zero => {
             let end = (at + 512).min(bytes.len());
             bytes[at..end].fill(0);
         }
@@ -71,13 +71,13 @@ fn copy(from: &Path, to: &Path) {
 
 const KEYS: usize = 200;
 
-/// A value of a round: short and long ones, since the state keeps them in different files.
+/// The value of key `n` in a round. Sizes vary so that both SST and blob files are used.
 fn value_of(round: usize, n: usize) -> String {
     format!("{round}/{}", "x".repeat(n * 40))
 }
 
-/// A member's directory, with writes in files of its state and of its log.
-async fn written(dir: &Path) {
+/// Creates a data directory with writes in both the state's files and the log.
+async fn write_data(dir: &Path) {
     let store = Store::start(StoreConfig::new("a", RocksDisk::at(dir))).await.unwrap();
     for round in 0..3 {
         for n in 0..KEYS {
@@ -90,12 +90,12 @@ async fn written(dir: &Path) {
     store.shutdown().await.unwrap();
 }
 
-/// Starts on what is there. Right answers, or errors: the count of those that were right.
-async fn serves(dir: &Path, what: &str) -> usize {
+/// Starts a member and reads all keys. Each read must be correct or fail. Returns the number of correct reads.
+async fn count_correct_reads(dir: &Path, what: &str) -> usize {
     let store = match within(Store::start(StoreConfig::new("a", RocksDisk::at(dir)))).await {
         Ok(store) => store,
         Err(error) => {
-            // Whoever reads it must find out where, and what is wrong.
+            // The error must say where the problem is, and what it is.
             assert!(error.to_string().len() > 20, "{what}: {error}");
             return 0;
         }
@@ -109,55 +109,55 @@ async fn serves(dir: &Path, what: &str) -> usize {
     };
     let decided = tokio::time::timeout(Duration::from_secs(30), decided).await;
     let led = decided.unwrap_or_else(|_| panic!("{what}: it neither leads nor fails"));
-    let mut right = 0;
+    let mut correct = 0;
     for n in 0..if led { KEYS } else { 0 } {
         match within(store.range(get(&format!("k{n}")))).await {
             // What was acknowledged, and nothing older.
             Ok(answer) => {
-                let shown = answer.kvs.first().map(|kv| String::from_utf8_lossy(&kv.value).into_owned());
-                assert_eq!(shown, Some(value_of(2, n)), "{what}: k{n}");
-                right += 1;
+                let value = answer.kvs.first().map(|kv| String::from_utf8_lossy(&kv.value).into_owned());
+                assert_eq!(value, Some(value_of(2, n)), "{what}: k{n}");
+                correct += 1;
             }
             Err(error) => assert!(!error.to_string().is_empty(), "{what}"),
         }
     }
-    if right < KEYS {
-        // A member that finds damage says so to whoever runs it.
+    if correct < KEYS {
+        // A member that finds corruption reports it.
         let reason = within(store.failure()).await.to_string();
         assert!(reason.len() > 20, "{what}: {reason}");
     }
     // It may have failed already.
     let _failed = within(store.shutdown()).await;
-    right
+    correct
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_is_refused_or_does_not_matter() {
+async fn random_corruption_is_detected_or_harmless() {
     let origin = tempfile::tempdir().unwrap();
-    written(origin.path()).await;
-    // Others may be tried: TRICORN_SEED=7.
+    write_data(origin.path()).await;
+    // Set TRICORN_SEED to try other seeds.
     let seed = std::env::var("TRICORN_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(5);
-    let mut dice = StdRng::seed_from_u64(seed);
-    let (mut whole, mut refused) = (0, 0);
+    let mut rng = StdRng::seed_from_u64(seed);
+    let (mut harmless, mut refused) = (0, 0);
     for round in 0..90 {
-        let place = tempfile::tempdir().unwrap();
-        copy(origin.path(), place.path());
-        let all = files(place.path());
-        let path = &all[dice.random_range(0..all.len())];
-        let blow = [Blow::Flip, Blow::Cut, Blow::Blank][round % 3];
-        strike(path, blow, &mut dice);
-        let what = format!("round {round}: {blow:?} of {}", path.strip_prefix(place.path()).unwrap().display());
-        match serves(place.path(), &what).await {
-            KEYS => whole += 1,
+        let copy_dir = tempfile::tempdir().unwrap();
+        copy(origin.path(), copy_dir.path());
+        let all = files(copy_dir.path());
+        let path = &all[rng.random_range(0..all.len())];
+        let corruption = [Corruption::Flip, Corruption::Truncate, Corruption::Zero][round % 3];
+        corrupt(path, corruption, &mut rng);
+        let what = format!("round {round}: {corruption:?} of {}", path.strip_prefix(copy_dir.path()).unwrap().display());
+        match count_correct_reads(copy_dir.path(), &what).await {
+            KEYS => harmless += 1,
             _ => refused += 1,
         }
     }
-    assert!(whole > 0 && refused > 0, "{whole} did not matter, {refused} were refused");
+    assert!(harmless > 0 && refused > 0, "{harmless} did not matter, {refused} were refused");
 }
 
-/// The same with nothing left to merge; and its files of some kinds, as they lie in it.
-async fn tidied(dir: &Path, extensions: &[&str]) -> Vec<PathBuf> {
-    written(dir).await;
+/// Like [`write_data`], but fully compacted. Returns the relative paths of the files with these extensions.
+async fn write_compacted_data(dir: &Path, extensions: &[&str]) -> Vec<PathBuf> {
+    write_data(dir).await;
     let store = Store::start(StoreConfig::new("a", RocksDisk::at(dir))).await.unwrap();
     within(store.defragment()).await.unwrap();
     store.shutdown().await.unwrap();
@@ -166,7 +166,7 @@ async fn tidied(dir: &Path, extensions: &[&str]) -> Vec<PathBuf> {
     of_kind.map(|file| file.strip_prefix(dir).unwrap().to_owned()).collect()
 }
 
-/// Turns a bit so many sixteenths into a file.
+/// Flips a bit at `sixteenths` of a file's length.
 pub fn flip(path: &Path, sixteenths: usize) {
     let mut bytes = fs::read(path).unwrap();
     let at = bytes.len() * sixteenths / 16;
@@ -174,39 +174,39 @@ pub fn flip(path: &Path, sixteenths: usize) {
     fs::write(path, bytes).unwrap();
 }
 
-/// A member with a flipped bit in a filter, or in a table of overwritten rows, had seemed well. It ended when another had been given up for lost.
+/// A flipped bit in a filter block, or in a file of overwritten rows, would otherwise stay unnoticed until the member is needed for quorum.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_damaged_table_outlasts_a_defragmentation() {
+async fn defragmentation_detects_or_replaces_every_corrupt_file() {
     let origin = tempfile::tempdir().unwrap();
     let mut found = 0;
-    for table in tidied(origin.path(), &["sst", "blob"]).await {
+    for table in write_compacted_data(origin.path(), &["sst", "blob"]).await {
         for sixteenths in (1..16).step_by(2) {
-            let place = tempfile::tempdir().unwrap();
-            copy(origin.path(), place.path());
-            flip(&place.path().join(&table), sixteenths);
-            let Ok(store) = within(Store::start(StoreConfig::new("a", RocksDisk::at(place.path())))).await else { continue };
-            let is_well = within(store.defragment()).await.is_ok();
-            if !is_well {
+            let copy_dir = tempfile::tempdir().unwrap();
+            copy(origin.path(), copy_dir.path());
+            flip(&copy_dir.path().join(&table), sixteenths);
+            let Ok(store) = within(Store::start(StoreConfig::new("a", RocksDisk::at(copy_dir.path())))).await else { continue };
+            let is_healthy = within(store.defragment()).await.is_ok();
+            if !is_healthy {
                 assert!(within(store.failure()).await.to_string().contains("Corruption"));
                 found += 1;
             }
             let _failed = within(store.shutdown()).await;
-            assert!(!is_well || !place.path().join(&table).exists(), "{} at {sixteenths}/16", table.display());
+            assert!(!is_healthy || !copy_dir.path().join(&table).exists(), "{} at {sixteenths}/16", table.display());
         }
     }
     assert!(found > 0);
 }
 
-/// They had only told whoever asked, and the member went on being counted on.
+/// If only the client got an error, the cluster would keep relying on the corrupt member.
 #[tokio::test(flavor = "multi_thread")]
-async fn snapshots_and_watches_that_come_upon_damage_end_their_member() {
+async fn snapshot_or_watch_that_hits_corruption_stops_the_member() {
     let origin = tempfile::tempdir().unwrap();
-    let values = tidied(origin.path(), &["blob"]).await;
+    let values = write_compacted_data(origin.path(), &["blob"]).await;
     for reader in ["snapshot", "database", "watch"] {
-        let place = tempfile::tempdir().unwrap();
-        copy(origin.path(), place.path());
-        values.iter().for_each(|file| flip(&place.path().join(file), 8));
-        let store = Store::start(StoreConfig::new("a", RocksDisk::at(place.path()))).await.unwrap();
+        let copy_dir = tempfile::tempdir().unwrap();
+        copy(origin.path(), copy_dir.path());
+        values.iter().for_each(|file| flip(&copy_dir.path().join(file), 8));
+        let store = Store::start(StoreConfig::new("a", RocksDisk::at(copy_dir.path()))).await.unwrap();
         within(store.read_index()).await.unwrap();
         assert!(store.status().errors.is_empty());
         if reader == "watch" {
@@ -225,8 +225,8 @@ async fn snapshots_and_watches_that_come_upon_damage_end_their_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_undamaged_directory_serves_everything() {
+async fn intact_directory_serves_all_keys() {
     let origin = tempfile::tempdir().unwrap();
-    written(origin.path()).await;
-    assert_eq!(serves(origin.path(), "undamaged").await, KEYS);
+    write_data(origin.path()).await;
+    assert_eq!(count_correct_reads(origin.path(), "undamaged").await, KEYS);
 }
