@@ -547,10 +547,10 @@ fn full_scan_does_not_fill_the_block_cache() {
 #[test]
 fn low_memory_profile_grows_under_reads_or_with_a_large_state() {
     let dir = tempfile::tempdir().unwrap();
-    let most = RocksOptions { is_thrifty: true, ..RocksOptions::default() };
+    let options = RocksOptions { is_thrifty: true, ..RocksOptions::default() };
     let [read, grown] = ["read", "grown"].map(|name| {
         fs::create_dir(dir.path().join(name)).unwrap();
-        with_tombstones(&RocksDisk::new(dir.path().join(name), most))
+        with_tombstones(&RocksDisk::new(dir.path().join(name), options))
     });
     let cache_mib = |engine: &RocksEngine| engine.cf_property(Table::CURRENT, "rocksdb.block-cache-capacity").unwrap() >> 20;
     (1..low_memory::GROW_CACHE_ROWS / 5000).for_each(|_| range(&read, &[0]));

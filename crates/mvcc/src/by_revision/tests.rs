@@ -40,22 +40,22 @@ fn whole(reader: &Reader<'_>) -> Option<Vec<EtcdRow>> {
 
 fn in_order(reader: &Reader<'_>) -> Vec<EtcdRow> {
     let mut rows = Vec::<EtcdRow>::new();
-    let shown: Result<()> = reader.in_order(&mut || Ok(()), &mut |key, value| {
+    let exported: Result<()> = reader.in_order(&mut || Ok(()), &mut |key, value| {
         rows.push((key.len(), [key, value].concat().into_boxed_slice()));
         Ok(())
     });
-    shown.unwrap();
+    exported.unwrap();
     rows
 }
 
 /// Each row's key and total length.
 fn lengths(reader: &Reader<'_>) -> Vec<(Vec<u8>, usize)> {
     let mut rows = Vec::new();
-    let shown: Result<()> = reader.lengths(&mut || Ok(()), &mut |key, length| {
+    let exported: Result<()> = reader.lengths(&mut || Ok(()), &mut |key, length| {
         rows.push((key.to_vec(), key.len() + length));
         Ok(())
     });
-    shown.unwrap();
+    exported.unwrap();
     rows
 }
 
@@ -103,7 +103,7 @@ enum Action {
     Put(u8, Vec<u8>),
     Delete(u8),
     Compact,
-    Sweep(usize),
+    Purge(usize),
 }
 
 fn action() -> impl Strategy<Value = Action> {
@@ -111,7 +111,7 @@ fn action() -> impl Strategy<Value = Action> {
         6 => (0..9_u8, vec(any::<u8>(), 0..200)).prop_map(|(key, value)| Action::Put(key, value)),
         2 => (0..9_u8).prop_map(Action::Delete),
         1 => Just(Action::Compact),
-        1 => (1..9_usize).prop_map(Action::Sweep),
+        1 => (1..9_usize).prop_map(Action::Purge),
     ]
 }
 
@@ -128,7 +128,7 @@ proptest! {
                     run(&mut machine, &mut rows, compact(revision));
                 }
                 Action::Compact => {}
-                Action::Sweep(most) => {
+                Action::Purge(most) => {
                     rows.sweep(most).unwrap();
                 }
             }

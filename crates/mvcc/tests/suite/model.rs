@@ -61,7 +61,7 @@ enum Action {
     Delete(String, String),
     Both(String, String, String),
     Compact(u8),
-    Sweep(usize),
+    Purge(usize),
 }
 
 fn key() -> impl Strategy<Value = String> {
@@ -74,7 +74,7 @@ fn action() -> impl Strategy<Value = Action> {
         2 => (key(), key()).prop_map(|(start, end)| Action::Delete(start, end)),
         2 => (key(), key(), key()).prop_map(|(put, start, end)| Action::Both(put, start, end)),
         1 => any::<u8>().prop_map(Action::Compact),
-        1 => (1_usize..9).prop_map(Action::Sweep),
+        1 => (1_usize..9).prop_map(Action::Purge),
     ]
 }
 
@@ -113,8 +113,8 @@ fn run(store: &mut TestStore, model: &mut Model, action: &Action) {
                 assert_eq!(result.unwrap_err(), Error::Compacted);
             }
         }
-        Action::Sweep(rows) => {
-            store.sweep(*rows);
+        Action::Purge(rows) => {
+            store.purge(*rows);
         }
     }
 }
@@ -254,15 +254,15 @@ proptest! {
                     let revision = 1 + (machine.revision() - 1) * i64::from(share) / 255;
                     Op::Compact(CompactionRequest { revision, physical: false })
                 }
-                Action::Sweep(rows) => {
-                    prop_assert_eq!(pending.sweep(rows).unwrap(), alone.sweep(rows));
+                Action::Purge(rows) => {
+                    prop_assert_eq!(pending.sweep(rows).unwrap(), alone.purge(rows));
                     continue;
                 }
             };
             let command = Command { op: Some(asked.clone()), ..Command::default() };
-            let together = machine.apply(&mut pending, &command, Place { term: 1, index: 7 });
+            let batched = machine.apply(&mut pending, &command, Place { term: 1, index: 7 });
             let expected = alone.apply(asked);
-            prop_assert_eq!((together.answer, together.events), (expected.answer, expected.events));
+            prop_assert_eq!((batched.answer, batched.events), (expected.answer, expected.events));
             let reader = Reader::open(&pending).unwrap();
             prop_assert_eq!((reader.revision(), reader.compacted()), (alone.machine.revision(), alone.machine.compacted()));
             prop_assert_eq!(reader.hash_everything().unwrap(), alone.reader().hash_everything().unwrap());
@@ -289,7 +289,7 @@ proptest! {
         let hash = store.reader().hash(0).unwrap();
         let mut done = false;
         while !done {
-            done = store.sweep(3);
+            done = store.purge(3);
             let reader = store.reader().holding(200);
             prop_assert_eq!(reader.hash(0).unwrap(), hash);
             prop_assert_eq!(export(&reader).len(), store.rows.count(Table::CURRENT) + store.rows.count(Table::OLD));

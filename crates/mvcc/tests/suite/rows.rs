@@ -77,11 +77,11 @@ pub fn export(reader: &Reader<'_>) -> Vec<(Bytes, Bytes)> {
         Ok(())
     });
     listed.unwrap();
-    let shown: Result<()> = reader.in_order(&mut || Ok(()), &mut |key, value| {
+    let exported: Result<()> = reader.in_order(&mut || Ok(()), &mut |key, value| {
         rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
         Ok(())
     });
-    shown.unwrap();
+    exported.unwrap();
     assert!(lengths.is_sorted_by(|(one, _), (next, _)| one < next));
     assert_eq!(rows.iter().map(|(key, value)| (key.clone(), value.len())).collect::<Vec<_>>(), lengths);
     rows
@@ -120,7 +120,7 @@ impl TestStore {
         applied
     }
 
-    pub fn sweep(&mut self, rows: usize) -> bool {
+    pub fn purge(&mut self, rows: usize) -> bool {
         let mut pending = Pending::new(&self.rows);
         let done = pending.sweep(rows).unwrap();
         let changes = parts(pending).concat();

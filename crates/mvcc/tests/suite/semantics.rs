@@ -145,7 +145,7 @@ fn export_order_does_not_depend_on_the_memory_limit() {
     let hash = store.reader().hash(0).unwrap();
     let mut done = false;
     while !done {
-        done = store.sweep(7);
+        done = store.purge(7);
         for memory_limit in little {
             let reader = store.reader().holding(memory_limit);
             let left = export(&reader);
@@ -164,7 +164,7 @@ fn watch_can_start_at_the_compacted_revision() {
     let ops = [Request::RequestPut(put("a", "1")), Request::RequestDeleteRange(delete("a", "")), Request::RequestPut(put("b", "1"))];
     store.txn(txn(vec![], ops.map(nested).into(), vec![])).unwrap();
     store.apply(compact(2)).answer.unwrap();
-    while !store.sweep(9) {}
+    while !store.purge(9) {}
     let history = store.reader().history(2, Span::From(b"\0"), HistoryLimits::default()).unwrap();
     let listed = history.revisions[0].1.iter().map(|event| event.kv.clone().map(|kv| (kv.key, kv.version)));
     assert_eq!(listed.flatten().collect::<Vec<_>>(), [(bytes("a"), 0), (bytes("b"), 1)]);
@@ -178,7 +178,7 @@ fn record_stored_twice_is_exported_once() {
         store.put(key, "2");
     }
     store.apply(compact(5)).answer.unwrap();
-    while !store.sweep(9) {}
+    while !store.purge(9) {}
     let command = Command { op: Some(Op::DeleteRange(delete("a", "d"))), ..Command::default() };
     let mut pending = Pending::new(&store.rows).holding(0);
     Machine::load(&store.rows).unwrap().apply(&mut pending, &command, Place { term: 1, index: 7 }).answer.unwrap();
@@ -278,11 +278,11 @@ fn export_can_be_canceled() {
         store.put(&format!("{n}"), "");
     }
     store.apply(compact(1101)).answer.unwrap();
-    while !store.sweep(5000) {}
+    while !store.purge(5000) {}
     let reader = store.reader();
-    let listed = reader.lengths(&mut || Err(Error::NoSpace), &mut |_, _| panic!("nothing is shown"));
-    let shown = reader.in_order(&mut || Err(Error::NoSpace), &mut |_, _| panic!("nothing is shown"));
-    assert_eq!([listed, shown], [Err(Error::NoSpace), Err(Error::NoSpace)]);
+    let listed = reader.lengths(&mut || Err(Error::NoSpace), &mut |_, _| panic!("no row is expected"));
+    let exported = reader.in_order(&mut || Err(Error::NoSpace), &mut |_, _| panic!("no row is expected"));
+    assert_eq!([listed, exported], [Err(Error::NoSpace), Err(Error::NoSpace)]);
 }
 
 #[test]
@@ -596,7 +596,7 @@ fn compaction_purges_unreachable_rows() {
     assert_eq!(store.range("a", "", 19), Err(Error::Compacted));
     let before = (store.range("a", "\0", 20).unwrap(), store.range("a", "\0", 25).unwrap(), store.reader().hash(0).unwrap().hash);
     let mut steps = 0;
-    while !store.sweep(3) {
+    while !store.purge(3) {
         steps += 1;
         assert!(steps < 100);
     }
@@ -606,7 +606,7 @@ fn compaction_purges_unreachable_rows() {
     assert_eq!(history.revisions.len(), 3);
     assert!(history.revisions[0].1[0].prev_kv.is_some());
     store.apply(compact(31)).answer.unwrap();
-    while !store.sweep(4) {}
+    while !store.purge(4) {}
     assert_eq!(store.rows.count(Table::CURRENT), 1);
     assert_eq!(store.rows.count(Table::LOG), 1, "the last revision itself");
     assert!(store.rows.count(Table::OLD) <= 1, "its tombstone");
@@ -620,10 +620,10 @@ fn compaction_during_a_purge_is_purged_too() {
     }
     store.delete("a", "e");
     store.apply(compact(6)).answer.unwrap();
-    assert!(!store.sweep(6), "the purge stops among the deletions");
+    assert!(!store.purge(6), "the purge stops among the deletions");
     store.put("a", "");
     store.apply(compact(7)).answer.unwrap();
-    while !store.sweep(6) {}
+    while !store.purge(6) {}
     assert_eq!([Table::OLD, Table::LOG].map(|table| store.rows.count(table)), [0, 1]);
 }
 
@@ -686,7 +686,7 @@ fn a_deletion_at_the_compacted_revision_is_not_in_the_checksum() {
     store.apply(compact(3)).answer.unwrap();
     let nothing = crc32c::crc32c(b"key");
     assert_eq!(store.reader().hash(0).unwrap().hash, nothing);
-    while !store.sweep(9) {}
+    while !store.purge(9) {}
     assert_eq!((store.reader().hash(3).unwrap().hash, store.rows.count(Table::OLD)), (nothing, 1));
 }
 

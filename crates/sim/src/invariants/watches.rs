@@ -1,5 +1,5 @@
 //! Watches are ordered, atomic, reliable and resumable (etcd's watch API guarantees): every matching change, once, in the order of
-//! revisions, all changes of one revision together; progress is reported only behind everything before it; history may be refused
+//! revisions, all changes of one revision together; progress is reported only after all earlier changes; history may be refused
 //! only if it has been compacted.
 
 use super::Invariant;

@@ -63,7 +63,7 @@ async fn unresponsive_peer_does_not_delay_probes_of_others() {
     let [silent, other] = [away, (leader + 2) % 3].map(|n| cluster.store(n).member_id());
     until("both are known", async || store.peers().values().filter(|peer| peer.is_active).count() == 2).await;
     cluster.stop(away).await;
-    let _accepts_nobody = std::net::TcpListener::bind(cluster.nodes[away].port.address()).unwrap();
+    let _never_accepts = std::net::TcpListener::bind(cluster.nodes[away].port.address()).unwrap();
     let ahead = || {
         let asked = |peer: &Peer| peer.round_trips.count + peer.missed_probes;
         let peers = store.peers();
