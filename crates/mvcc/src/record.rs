@@ -117,7 +117,7 @@ impl<'a> Record<'a> {
     fn read_blob(&self, view: &dyn View) -> Result<Bytes> {
         let Revision { main, sub } = self.modified;
         let value = view.get(Table::VALUE, &log_key(self.modified))?.filter(|value| value.len() == self.value.len());
-        value.ok_or_else(|| Error::State(format!("revision {main}.{sub} has lost its value")))
+        value.ok_or_else(|| Error::State(format!("the value of revision {main}.{sub} is missing")))
     }
 
     /// The wire form, with the value copied.

@@ -384,7 +384,7 @@ fn blob_is_written_once_and_read_only_when_needed() {
     for key in ["a", "b", "c"] {
         store.put(key, &large);
     }
-    let lost = |revision: i64| Error::State(format!("revision {revision}.0 has lost its value"));
+    let lost = |revision: i64| Error::State(format!("the value of revision {revision}.0 is missing"));
     let value_of = |revision: i64| [&revision.to_be_bytes()[..], &[0; 4]].concat().into();
     store.rows.take((2..5).map(|revision| Change { table: Table::VALUE, key: value_of(revision), value: None }).collect());
     assert_eq!(store.range("b", "", 0), Err(lost(3)));

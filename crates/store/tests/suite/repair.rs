@@ -222,7 +222,7 @@ async fn clean_scrub_does_not_clear_a_missing_row() {
     let state = cluster.nodes[0].memory.as_ref().unwrap().open("state-1", Purpose::State).unwrap();
     state.write(vec![Change { table: Table::VALUE, key, value: None }], true).unwrap();
     assert!(within(cluster.store(0).hash_kv(0)).await.is_err());
-    assert!(wait_for_corruption_stop(&mut cluster, 0).await.contains("has lost its value"));
+    assert!(wait_for_corruption_stop(&mut cluster, 0).await.contains("the value of revision"));
     cluster.scrub_interval = Duration::from_secs(1);
     cluster.restart(0).await;
     until("it has scrubbed", async || cluster.store(0).counters().scrubs.get() > 0).await;
