@@ -21,10 +21,6 @@ use row::{EtcdRow, RowKey};
 use std::collections::BinaryHeap;
 use std::ops::ControlFlow;
 
-/// Memory limit for sorting: eight million rows as pairs of numbers, one million with their keys, or half a million whole rows of 350 bytes.
-/// The first count is just below a power of two, so that the vector does not double for the last rows.
-pub(crate) const MAX_SORT_BYTES: usize = 190 << 20;
-
 /// Rows scanned between two calls of the progress callback.
 const PROGRESS_ROWS: usize = 256;
 /// Comparisons between two calls of the progress callback while sorting. They take about as long.
@@ -62,10 +58,11 @@ impl SortItem for Box<[u8]> {
 }
 
 impl Reader<'_> {
-    /// All rows of history in revision order and in etcd's database format, each as the length of its key and the concatenated key and value.
-    /// Compacted rows that are not purged yet are included. `progress` is called periodically and can cancel the work.
+    /// All rows of history in revision order and in etcd's database format, each as the length of its key and the concatenated key and
+    /// value. Compacted rows that are not purged yet are included. `progress` is called periodically and can cancel the work.
     ///
-    /// Returns `None` if the rows exceed the memory limit. [`Reader::export_lengths`] and [`Reader::export_rows`] then stream the same rows.
+    /// Returns `None` if the rows exceed the memory limit. [`Reader::export_lengths`] and [`Reader::export_rows`] then stream the same
+    /// rows.
     // RENAME: export_all
     pub fn whole<E: From<Error>>(&self, progress: Progress<'_, E>) -> Result<Option<Vec<EtcdRow>>, E> {
         let (mut rows, mut bytes) = (Vec::<(Revision, EtcdRow)>::new(), 0);

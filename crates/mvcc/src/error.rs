@@ -91,7 +91,7 @@ pub enum Error {
     /// Authentication cannot be switched on without a user `root`.
     #[error("etcdserver: root user does not exist")]
     RootUserNotFound,
-    /// Authentication cannot be switched on while `root` has not got the role `root`.
+    /// Authentication cannot be switched on while `root` lacks the role `root`.
     #[error("etcdserver: root user does not have root role")]
     RootRoleNotGranted,
     /// The name is taken.
@@ -127,10 +127,10 @@ pub enum Error {
     /// The user's roles do not allow it.
     #[error("etcdserver: permission denied")]
     PermissionDenied,
-    /// The user has not got the role.
+    /// The user does not have the role.
     #[error("etcdserver: role is not granted to the user")]
     RoleNotGranted,
-    /// The role has not got the permission.
+    /// The role does not have the permission.
     #[error("etcdserver: permission is not granted to the role")]
     PermissionNotGranted,
     /// Logging in requires authentication to be enabled.

@@ -59,8 +59,8 @@ fn with_zeros(mut sum: u32, mut count: usize) -> u32 {
 impl Reader<'_> {
     /// The checksum up to `revision`; 0 for the newest.
     ///
-    /// The hash covers rows in revision order, but they are scanned in key order. So each row gets its own CRC, and only lengths and CRCs are
-    /// sorted. CRCs are linear: appending a row equals appending as many zeros and XORing in the row's own CRC.
+    /// The hash covers rows in revision order, but they are scanned in key order. So each row gets its own CRC, and only lengths and CRCs
+    /// are sorted. CRCs are linear: appending a row equals appending as many zeros and XORing in the row's own CRC.
     pub fn hash(&self, revision: i64) -> Result<KvHash> {
         if revision > 0 && revision < self.compacted {
             return Err(Error::Compacted);
@@ -81,7 +81,8 @@ impl Reader<'_> {
                 let (key, message) = (version.row_key(), version.message());
                 let length = u32::try_from(key.bytes().len() + message.length());
                 let length = length.map_err(|_| Error::State("a row is too long for a checksum".into()))?;
-                // The library inverts the CRC register. Starting from !0 gives a zero register, so the result is only this row's contribution.
+                // The library inverts the CRC register. Starting from !0 gives a zero register, so the result is only this row's
+                // contribution.
                 let initial = crc32c::crc32c_append(!0, key.bytes());
                 let changed = !message.parts(&version.value(self.view)?).iter().fold(initial, |sum, part| crc32c::crc32c_append(sum, part));
                 Ok(Some((length, changed)))
@@ -94,8 +95,8 @@ impl Reader<'_> {
         Ok(KvHash { hash, compacted: self.compacted, revision: at })
     }
 
-    /// A checksum of all stored keys, history, leases, users and roles, the counterpart of etcd's `Hash`. It matches between members that use
-    /// the same storage layout and have purged the same compacted rows.
+    /// A checksum of all stored keys, history, leases, users and roles, the counterpart of etcd's `Hash`. It matches between members that
+    /// use the same storage layout and have purged the same compacted rows.
     pub fn hash_everything(&self) -> Result<u32> {
         let mut hash = 0;
         // META is skipped because it also holds member-specific state.

@@ -103,7 +103,8 @@ impl Reader<'_> {
         Ok(Some(found))
     }
 
-    /// The revisions since `from` that changed a key of the span. `None` if there are more than `max` or finding them exceeds `max_scanned`.
+    /// The revisions since `from` that changed a key of the span. `None` if there are more than `max` or finding them exceeds
+    /// `max_scanned`.
     fn versions(&self, from: i64, span: Span<'_>, max: usize, max_scanned: usize) -> Result<Option<BTreeSet<Revision>>> {
         let end = match span {
             Span::One(key) => Some([key, &[0]].concat()),

@@ -4,7 +4,7 @@ use crate::auth::{AuthState, rows};
 use crate::lease::Lease;
 use crate::machine::ALARMS;
 use crate::pending::Pending;
-use crate::read::{COMPACTED, REVISION, newest};
+use crate::read::{COMPACTED, REVISION};
 use crate::record::{Record, Revision, lease_key};
 use crate::table::{Table, View};
 use crate::write::Writer;
@@ -88,17 +88,6 @@ impl Import {
         }
         revision
     }
-}
-
-/// Advances the newest revision `by` revisions and returns it. With `compacted`, also marks all earlier revisions as compacted, which
-/// forces clients that watched a state newer than the restored backup to list again.
-pub fn bump(pending: &mut Pending<'_>, by: i64, compacted: bool) -> Result<i64> {
-    let revision = newest(pending)?.saturating_add(by.max(0));
-    pending.set_counter(REVISION, revision);
-    if compacted {
-        pending.set_counter(COMPACTED, revision);
-    }
-    Ok(revision)
 }
 
 /// Clears all alarms, since they refer to members that a restored cluster does not have.

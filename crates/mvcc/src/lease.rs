@@ -135,7 +135,8 @@ pub(crate) fn checkpoint(pending: &mut Pending<'_>, checkpoints: &[LeaseCheckpoi
 }
 
 impl Writer<'_, '_> {
-    /// Revokes a lease and deletes its keys in order, at one revision. With `grant`, a lease that was granted at another index is not found.
+    /// Revokes a lease and deletes its keys in order, at one revision. With `grant`, a lease that was granted at another index is not
+    /// found.
     pub fn revoke(&mut self, id: i64, grant: Option<&u64>) -> Result<LeaseRevokeResponse> {
         if !self.reader().lease(id)?.is_some_and(|lease| lease.matches_grant(grant)) {
             return Err(Error::LeaseNotFound);

@@ -167,8 +167,8 @@ impl Machine {
             Some(Op::DeleteRange(delete)) => writer.delete_range(delete).map(Reply::DeleteRange),
             Some(Op::Txn(txn)) => charge_txn_copies(writer.pending, position, txn).and_then(|()| writer.txn(txn)).map(Reply::Txn),
             Some(Op::Compact(compact)) => self.compact(writer.pending, compact.revision),
-            Some(Op::Bump(bump)) => {
-                self.revision = crate::bump(writer.pending, bump.by, true)?;
+            Some(Op::Bump(request)) => {
+                self.revision = bump(writer.pending, request.by, true)?;
                 self.compacted = self.revision;
                 Ok(Reply::Compact(CompactionResponse { header: header(self.revision) }))
             }
@@ -262,6 +262,17 @@ impl Machine {
         self.store_alarms(pending);
         QuotaAnswer { header: header(self.revision) }
     }
+}
+
+/// Advances the newest revision `by` revisions and returns it. With `compacted`, also marks all earlier revisions as compacted, which
+/// forces clients that watched a state newer than the restored backup to list again.
+pub fn bump(pending: &mut Pending<'_>, by: i64, compacted: bool) -> Result<i64> {
+    let revision = newest(pending)?.saturating_add(by.max(0));
+    pending.set_counter(REVISION, revision);
+    if compacted {
+        pending.set_counter(COMPACTED, revision);
+    }
+    Ok(revision)
 }
 
 /// Whether the operation can grow the database, and so is rejected during a NOSPACE alarm.

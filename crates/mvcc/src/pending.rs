@@ -273,8 +273,9 @@ impl<'v> Pending<'v> {
         self.bytes
     }
 
-    /// Passes all changes to `write`. The last batch must be stored atomically. Earlier batches hold the superseded records that did not fit
-    /// into memory. Storing those twice or without the last batch is harmless: they are ignored while the key's current record is the same.
+    /// Passes all changes to `write`. The last batch must be stored atomically. Earlier batches hold the superseded records that did not
+    /// fit into memory. Storing those twice or without the last batch is harmless: they are ignored while the key's current record is the
+    /// same.
     pub fn store<E: From<Error>>(self, mut write: impl FnMut(Vec<Change>) -> Result<(), E>) -> Result<(), E> {
         let mut changes = Vec::with_capacity(self.rows.iter().map(Rows::len).sum());
         let (mut part, mut bytes) = (Vec::new(), 0);

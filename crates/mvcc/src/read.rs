@@ -1,7 +1,6 @@
 //! Range reads. The newest revision is one scan of the current records. An older revision merges that scan with the superseded records,
 //! or, if it is recent, with the changes in the log: see `recent_range`.
 
-use crate::by_revision::MAX_SORT_BYTES;
 use crate::count_cache::{AfterKey, Counts};
 use crate::record::{Record, Revision, Value, log_key, old_key, old_prefix, old_upper_bound, read_i64, split_old_key};
 use crate::span::Span;
@@ -23,6 +22,10 @@ pub(crate) const COMPACTED: &[u8] = b"compacted";
 
 /// The largest response that fits into a gRPC message.
 pub(crate) const MAX_RESPONSE_BYTES: usize = i32::MAX as usize;
+
+/// Memory limit for sorting by revision: eight million rows as pairs of numbers, one million with their keys, or half a million whole rows
+/// of 350 bytes. The first count is just below a power of two, so that the vector does not double for the last rows.
+const MAX_SORT_BYTES: usize = 190 << 20;
 
 /// Counts a response's bytes against a limit.
 pub(crate) struct ResponseSize {
@@ -301,8 +304,8 @@ impl<'v> Reader<'v> {
         Ok(response)
     }
 
-    /// The first keys of an unsorted, unfiltered Range: at most its limit, and ending with the key that reaches `bytes`. `more` says whether
-    /// keys were left out. `count` covers the whole range unless the page ended because of `bytes`.
+    /// The first keys of an unsorted, unfiltered Range: at most its limit, and ending with the key that reaches `bytes`. `more` says
+    /// whether keys were left out. `count` covers the whole range unless the page ended because of `bytes`.
     pub fn page(&self, request: &RangeRequest, bytes: usize) -> Result<RangeResponse> {
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let limit = if request.count_only { 0 } else { limit };
@@ -437,7 +440,8 @@ impl<'a> OldGroups<'a> {
         Ok(())
     }
 
-    /// Moves to the next key. If `at` is given, first returns this key's record as of `at`. Its other versions, possibly thousands, are skipped.
+    /// Moves to the next key. If `at` is given, first returns this key's record as of `at`. Its other versions, possibly thousands, are
+    /// skipped.
     fn take(&mut self, at: Option<i64>) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
         let Some(key) = self.key.take() else { return Ok(None) };
         let upper_bound = old_upper_bound(&key);

@@ -113,8 +113,8 @@ impl<'p, 'v> Writer<'p, 'v> {
         Ok(prev_kv)
     }
 
-    /// Charges a `prev_kv` to the response. If it does not fit, the write still applies and the command returns an error at the end: members of
-    /// different versions must agree on the state even if their response limits differ.
+    /// Charges a `prev_kv` to the response. If it does not fit, the write still applies and the command returns an error at the end:
+    /// members of different versions must agree on the state even if their response limits differ.
     fn charge_prev_kv(&mut self, previous_kv: KeyValue) -> Option<KeyValue> {
         self.too_large = self.response_size.take(&previous_kv.key, &previous_kv.value).err();
         self.too_large.is_none().then_some(previous_kv)

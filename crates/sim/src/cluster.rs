@@ -3,8 +3,8 @@
 use crate::checker::Checker;
 use crate::disk::SimDisk;
 use crate::event::Event;
-use crate::nemesis::bring_up;
-use crate::network::{Net, PeerEndpoint, SimTransport};
+use crate::link::SimTransport;
+use crate::network::{Net, PeerEndpoint};
 use crate::plan::Plan;
 use crate::rng::Rng;
 use futures::future::BoxFuture;
@@ -354,5 +354,19 @@ impl Cluster {
         let (store, host) = (self.store(member)?, self.host(member)?);
         let response = host.spawn(request(store));
         tokio::time::timeout(REQUEST_TIMEOUT, response).await.ok()?.ok()
+    }
+}
+
+/// Starts a member, with retries.
+pub async fn bring_up(cluster: &Arc<Cluster>, member: usize) {
+    for _ in 0..20 {
+        if cluster.state(member) != MemberState::Off {
+            return;
+        }
+        match cluster.start(member).await {
+            Ok(()) => return,
+            Err(error) => cluster.checker.trace.note(&format!("s{member} failed to start: {error}")),
+        }
+        tokio::time::sleep(Duration::from_millis(400)).await;
     }
 }

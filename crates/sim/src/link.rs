@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tricorn_proto::peer;
-use tricorn_store::{Handler, Host, Link, LinkError, LinkResult};
+use tricorn_store::{Handler, Host, Lane, Link, LinkError, LinkResult, Transport};
 
 /// A connection times out after this long in a partition.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -19,6 +19,20 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRANSMIT_DELAY: Duration = Duration::from_millis(250);
 /// How often a connection checks for resets and partitions.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// One member's peer transport.
+pub struct SimTransport {
+    /// The network.
+    pub net: Arc<Net>,
+    /// The member's own URL.
+    pub me: String,
+}
+
+impl Transport for SimTransport {
+    fn link(&self, member: Option<u64>, urls: &[String], _lane: Lane) -> Arc<dyn Link> {
+        Arc::new(SimLink { net: self.net.clone(), from: self.me.clone(), to: urls.first().cloned().unwrap_or_default(), member })
+    }
+}
 
 /// A link from one member to another.
 #[derive(Clone)]

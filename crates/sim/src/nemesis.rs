@@ -1,6 +1,6 @@
 //! The nemesis injects faults, chosen by the seed.
 
-use crate::cluster::{Cluster, MemberState, url};
+use crate::cluster::{Cluster, MemberState, bring_up, url};
 use crate::network::NetworkConditions;
 use crate::plan::Fault;
 use crate::rng::Rng;
@@ -281,20 +281,6 @@ fn describe<T>(response: Option<&tricorn_store::Result<T>>) -> String {
         Some(Ok(_)) => "ok".to_owned(),
         Some(Err(error)) => error.to_string(),
         None => "no response".to_owned(),
-    }
-}
-
-/// Starts a member, with retries.
-pub async fn bring_up(cluster: &Arc<Cluster>, member: usize) {
-    for _ in 0..20 {
-        if cluster.state(member) != MemberState::Off {
-            return;
-        }
-        match cluster.start(member).await {
-            Ok(()) => return,
-            Err(error) => cluster.checker.trace.note(&format!("s{member} failed to start: {error}")),
-        }
-        sleep(Duration::from_millis(400)).await;
     }
 }
 

@@ -3,13 +3,12 @@
 //! A stream is ordered, like TCP, and a partition delays its messages until it heals or the connection times out. A unary request may be
 //! lost before or after delivery, delivered after its sender has timed out, and delivered twice if the protocol allows retries.
 
-use crate::link::SimLink;
 use crate::rng::Rng;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tricorn_store::{Handler, Host, Lane, Link, Transport};
+use tricorn_store::{Handler, Host};
 
 /// The peer endpoint of a running member.
 #[derive(Clone)]
@@ -135,18 +134,4 @@ impl Net {
 
 fn ordered(one: &str, other: &str) -> (String, String) {
     if one < other { (one.to_owned(), other.to_owned()) } else { (other.to_owned(), one.to_owned()) }
-}
-
-/// One member's peer transport.
-pub struct SimTransport {
-    /// The network.
-    pub net: Arc<Net>,
-    /// The member's own URL.
-    pub me: String,
-}
-
-impl Transport for SimTransport {
-    fn link(&self, member: Option<u64>, urls: &[String], _lane: Lane) -> Arc<dyn Link> {
-        Arc::new(SimLink { net: self.net.clone(), from: self.me.clone(), to: urls.first().cloned().unwrap_or_default(), member })
-    }
 }

@@ -2,9 +2,9 @@
 
 use crate::checker::{Checker, Violation};
 use crate::clients::{self, Client};
-use crate::cluster::{Cluster, MemberState};
+use crate::cluster::{Cluster, MemberState, bring_up};
 use crate::entropy;
-use crate::nemesis::{Nemesis, bring_up};
+use crate::nemesis::Nemesis;
 use crate::plan::Plan;
 use crate::trace::Trace;
 use crate::watches::Watch;

@@ -1,10 +1,11 @@
 //! Decides how many blob files a compaction garbage-collects.
 //!
-//! RocksDB's only rule is an age cutoff: every compaction rewrites the live values in a fixed fraction of the oldest blob files, even if they
-//! hold no garbage. With gigabytes of values that takes minutes and frees nothing, so the cutoff is derived from the total and garbage sizes.
+//! RocksDB's only rule is an age cutoff: every compaction rewrites the live values in a fixed fraction of the oldest blob files, even if
+//! they hold no garbage. With gigabytes of values that takes minutes and frees nothing, so the cutoff is derived from the total and garbage
+//! sizes.
 
-/// Blob bytes that one compaction rewrites. This blocks other compactions for about a second. Much smaller rounds would be wasteful, because
-/// each one also rewrites the keys.
+/// Blob bytes that one compaction rewrites. This blocks other compactions for about a second. Much smaller rounds would be wasteful,
+/// because each one also rewrites the keys.
 const ROUND_BYTES: u64 = 256 << 20;
 /// One compaction rewrites at most 1/N of the files. Newer files hold history that will soon become garbage anyway.
 const MIN_ROUNDS: u64 = 4;
@@ -32,7 +33,8 @@ impl BlobStats {
         if self.garbage_bytes > self.bytes / AUTO_GC_DIVISOR { 1.0 / f64::from(rounds) } else { 0.0 }
     }
 
-    /// Whether most bytes are garbage. Automatic compactions may never reach it: they stop at old, fully live files whose keys are not written.
+    /// Whether most bytes are garbage. Automatic compactions may never reach it: they stop at old, fully live files whose keys are not
+    /// written.
     pub fn is_mostly_garbage(self) -> bool {
         self.garbage_bytes > (self.bytes / 2).max(TOLERATED_GARBAGE_BYTES)
     }

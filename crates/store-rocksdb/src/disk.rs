@@ -1,6 +1,7 @@
 //! The data directory, which holds RocksDB databases and the write-ahead log, and the RocksDB options.
 
 use super::hooks::Hooks;
+use super::rate_limiter::BURST_BYTES;
 use super::write_slowdown::STOP_LEVEL0_FILES;
 use super::{RocksEngine, file_system, is_data_loss, scrub, to_io_error};
 use rocksdb::{
@@ -55,13 +56,11 @@ const BLOB_KEYS_FILE_BYTES: u64 = 512 << 10;
 /// writes, however small its state. The high value makes RocksDB search for all of them.
 const EVICT_OBSOLETE_BLOCKS: &str = "uncache_aggressiveness=10000";
 
-/// SST files are written back in bursts of this size, each waiting for the one before, because an fsync of the log waits for all I/O queued
-/// on the disk. [`super::rate_limiter`] spaces the bursts and may combine them.
-pub(super) const BURST_BYTES: u64 = 256 << 10;
-/// Compaction readahead, small for the same reason.
+/// Compaction readahead, small because an fsync of the log waits for all I/O queued on the disk.
 const READAHEAD_BYTES: usize = 256 << 10;
 
-/// Target file size. When the delete scheduler has no time to truncate a file gradually, deleting it delays fsyncs in proportion to its size.
+/// Target file size. When the delete scheduler has no time to truncate a file gradually, deleting it delays fsyncs in proportion to its
+/// size.
 pub(super) const TARGET_FILE_BYTES: u64 = 8 << 20;
 /// Memtable allocation step. It is small so that memtables of nearly equal size fill up at different times.
 const ARENA_BLOCK_BYTES: usize = 256 << 10;
@@ -199,7 +198,8 @@ impl RocksDisk {
         options.set_compaction_readahead_size(READAHEAD_BYTES);
         self.hooks.clone().install(&mut options);
         options.set_atomic_flush(true);
-        // Otherwise the last reader of obsolete files deletes them, at milliseconds each. That could be a range request or the apply thread.
+        // Otherwise the last reader of obsolete files deletes them, at milliseconds each. That could be a range request or the apply
+        // thread.
         options.set_avoid_unnecessary_blocking_io(true);
         options.set_db_write_buffer_size(self.options.write_buffer_bytes);
         // There is only one writer.
@@ -240,7 +240,8 @@ impl RocksDisk {
         options.set_target_file_size_base(TARGET_FILE_BYTES);
         options.set_level_compaction_dynamic_level_bytes(true);
         options.set_level_zero_file_num_compaction_trigger(level0_trigger(table));
-        // Disable RocksDB's own slowdown, which rejects every `no_slowdown` write (see `write_stall`). A soft limit of 0 leaves only the hard one.
+        // Disable RocksDB's own slowdown, which rejects every `no_slowdown` write (see `write_stall`). A soft limit of 0 leaves only the
+        // hard one.
         options.set_level_zero_slowdown_writes_trigger(STOP_LEVEL0_FILES);
         options.set_level_zero_stop_writes_trigger(STOP_LEVEL0_FILES);
         options.set_soft_pending_compaction_bytes_limit(0);
@@ -267,7 +268,8 @@ impl RocksDisk {
             options.set_max_bytes_for_level_base(BLOB_KEYS_FILE_BYTES * 4);
             // Lookups are only for values that exist.
             options.set_optimize_filters_for_hits(true);
-            // Keys arrive in order, so their tiny files would be moved down unmerged and number thousands. A different compression forces a rewrite.
+            // Keys arrive in order, so their tiny files would be moved down unmerged and number thousands. A different compression forces a
+            // rewrite.
             options.set_bottommost_compression_type(DBCompressionType::None);
         }
         Ok(options)

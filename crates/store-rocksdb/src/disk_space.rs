@@ -12,7 +12,8 @@ use tricorn_store::engine::space::Space;
 /// How often free space is checked during a defragmentation.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Free space minus the reserve and the largest automatic compaction, which rewrites a whole history column family before deleting any of it.
+/// Free space minus the reserve and the largest automatic compaction, which rewrites a whole history column family before deleting any of
+/// it.
 pub(super) fn headroom(db: &DB) -> u64 {
     let Some(spare) = Space::of(db.path()).map(Space::spare) else { return u64::MAX };
     let largest = [Table::OLD, Table::LOG].into_iter().filter_map(|table| cf_property(db, table, SST_BYTES_PROPERTY)).max().unwrap_or(0);

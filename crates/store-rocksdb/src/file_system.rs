@@ -1,8 +1,8 @@
 //! Controls the file system wrapper in `file_system.cc`, through which RocksDB reads and writes.
 //!
-//! A get on a runtime thread must not block on the disk, because that thread also sends heartbeats. RocksDB can restrict a read to its block
-//! cache, but large values are never in it and most other misses are in the page cache. So such reads use `RWF_NOWAIT`. On a file system
-//! without it, they always fail and the caller falls back to a blocking read.
+//! A get on a runtime thread must not block on the disk, because that thread also sends heartbeats. RocksDB can restrict a read to its
+//! block cache, but large values are never in it and most other misses are in the page cache. So such reads use `RWF_NOWAIT`. On a file
+//! system without it, they always fail and the caller falls back to a blocking read.
 //!
 //! SST files are written back in bursts of `bytes_per_sync` up to their last byte, so that no long disk request delays an fsync of the log.
 

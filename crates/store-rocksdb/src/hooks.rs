@@ -1,8 +1,7 @@
 //! Callbacks from RocksDB: the rate limiter and file deletion. Both need C++ subclasses, which are in `hooks.cc`.
 
-use super::disk::BURST_BYTES;
 use super::file_system;
-use super::rate_limiter::RateLimiter;
+use super::rate_limiter::{BURST_BYTES, RateLimiter};
 use librocksdb_sys as ffi;
 use parking_lot::Mutex;
 use rocksdb::{AsRawPtr, Options};
@@ -19,7 +18,8 @@ pub(super) struct Hooks {
 }
 
 unsafe extern "C" {
-    /// Makes a database with these options call `wait` and `remove` with `hooks` on any thread, and `release` once after the last such call.
+    /// Makes a database with these options call `wait` and `remove` with `hooks` on any thread, and `release` once after the last such
+    /// call.
     fn tricorn_set_hooks(
         options: *mut ffi::rocksdb_options_t,
         hooks: *const c_void,
@@ -43,7 +43,8 @@ impl Hooks {
     /// Sleeps until the rate limiter admits `bytes`, and sets the size of the calling thread's disk requests.
     pub fn wait(&self, mut bytes: u64) {
         file_system::set_bursts_per_request(self.rate_limiter.lock().bursts_per_request(Instant::now()));
-        // A large value arrives in one piece. A single sleep for all of it could not react to a spike of client writes, which would then stall.
+        // A large value arrives in one piece. A single sleep for all of it could not react to a spike of client writes, which would then
+        // stall.
         while bytes > 0 {
             let burst = bytes.min(BURST_BYTES);
             let delay = self.rate_limiter.lock().reserve(Instant::now(), burst);

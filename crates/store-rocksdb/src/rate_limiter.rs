@@ -5,9 +5,10 @@
 //! limiter adapts too slowly. So this rate follows the client write rate and rises with the compaction backlog. There is no limit while
 //! clients are idle or compaction is far behind.
 
-use super::disk::BURST_BYTES;
 use std::time::{Duration, Instant};
 
+/// SST files are written back in bursts of this size, each waiting for the one before. The limiter spaces the bursts and may combine them.
+pub(super) const BURST_BYTES: u64 = 256 << 10;
 /// The lowest rate. Even an SD card or the smallest cloud disk sustains it alongside the log.
 const MIN_BYTES_PER_SECOND: f64 = (3 << 20) as f64;
 /// The lowest rate during a defragmentation, for which an operator is waiting.

@@ -1,7 +1,8 @@
 //! Tests of flushes, compactions, disk space and caches, on real files.
 #![allow(clippy::unwrap_used)]
 
-use super::disk::{BURST_BYTES, COMPACTION_NICE, HISTORY_SORTED_RUNS, MASS_DELETION_BLOBS, TARGET_FILE_BYTES, deletion_order, list_dir};
+use super::disk::{COMPACTION_NICE, HISTORY_SORTED_RUNS, MASS_DELETION_BLOBS, TARGET_FILE_BYTES, deletion_order, list_dir};
+use super::rate_limiter::BURST_BYTES;
 use super::*;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, fstatfs};

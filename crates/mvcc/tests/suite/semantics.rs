@@ -563,7 +563,7 @@ fn a_transaction_sees_its_own_writes_and_happens_at_one_revision() {
             Response::ResponseRange(range) => (range.count, range.header.as_ref().unwrap().revision),
             Response::ResponsePut(put) => (-1, put.header.as_ref().unwrap().revision),
             Response::ResponseDeleteRange(gone) => (gone.deleted, gone.header.as_ref().unwrap().revision),
-            // Comparisons were decided before anything was written; the header of a nested transaction tells no revision.
+            // Comparisons were decided before anything was written; the header of a nested transaction has no revision.
             Response::ResponseTxn(inner) => (i64::from(inner.succeeded), inner.header.as_ref().unwrap().revision),
         })
         .collect();

@@ -1,4 +1,4 @@
-//! Election Safety: at most one leader can be elected in a given term (Raft, figure 3 and section 5.2).
+//! Election Safety: no term has two leaders (Raft, figure 3 and section 5.2).
 
 use super::Invariant;
 use crate::event::Event;

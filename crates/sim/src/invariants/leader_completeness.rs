@@ -1,6 +1,5 @@
-//! Leader Completeness: if a log entry is committed in a given term, then that entry will be present in the logs of the leaders for
-//! all higher-numbered terms (Raft, figure 3 and section 5.4). This is checked when the first entry of a term is written: it must come
-//! after all entries committed so far.
+//! Leader Completeness: every new leader has all entries that were committed in earlier terms (Raft, figure 3 and section 5.4). This is
+//! checked when the first entry of a term is written: it must come after all entries committed so far.
 
 use super::Invariant;
 use crate::event::Event;

@@ -1,7 +1,6 @@
-//! Log Matching: if two logs contain an entry with the same index and term, then the logs are identical in all entries up through the
-//! given index (Raft, figure 3 and section 5.3). By induction it is enough that such entries are equal and follow entries of the same
-//! term. A log that is read back has no gaps and its terms never decrease, because a follower deletes a conflicting entry and all that
-//! follow it (figure 2, AppendEntries).
+//! Log Matching: two logs that agree on an entry's index and term also agree on everything up to that entry (Raft, figure 3 and section
+//! 5.3). By induction it is enough that such entries are equal and follow entries of the same term. A log that is read back has no gaps and
+//! its terms never decrease, because a follower deletes a conflicting entry and all that follow it (figure 2, AppendEntries).
 
 use super::Invariant;
 use crate::event::Event;

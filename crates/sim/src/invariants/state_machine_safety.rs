@@ -1,6 +1,5 @@
-//! State Machine Safety: if a server has applied a log entry at a given index to its state machine, no other server will ever apply
-//! a different log entry for the same index (Raft, figure 3 and section 5.4.3). The model checks this for applied entries. This
-//! invariant covers snapshots, which must end at a committed entry.
+//! State Machine Safety: all members apply the same entry at each index (Raft, figure 3 and section 5.4.3). The model checks this for
+//! applied entries. This invariant covers snapshots, which must end at a committed entry.
 
 use super::Invariant;
 use crate::event::Event;
