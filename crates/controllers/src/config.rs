@@ -5,18 +5,17 @@ use std::time::Duration;
 /// Settings of the controllers.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The CA that pods are to trust for the API server, PEM. Published as the ConfigMap `kube-root-ca.crt`; not
-    /// published where it is empty.
+    /// The PEM of the CA with which pods verify the API server. It is published as the ConfigMap `kube-root-ca.crt` unless it is empty.
     pub root_ca_pem: String,
-    /// The network that nodes get their pod networks from, such as `10.42.0.0/16`.
+    /// The network that the nodes' pod CIDRs are allocated from, such as `10.42.0.0/16`.
     pub cluster_cidr: String,
-    /// Length of the prefix that each node gets.
+    /// The prefix length of each node's pod CIDR.
     pub node_cidr_bits: u8,
-    /// How long a node may stay silent before it counts as unknown.
+    /// How long a node may send no heartbeat before its conditions become Unknown.
     pub node_monitor_grace: Duration,
-    /// How often a silent node is looked at again; a node's silence itself is noticed when its grace ends.
+    /// How often a node without heartbeats is rechecked. The end of the grace period itself is detected by a timer.
     pub node_monitor_period: Duration,
-    /// Terminated pods that may stay before the oldest are deleted; 0 keeps all.
+    /// How many terminated pods are kept before the oldest are deleted; 0 keeps all.
     pub terminated_pods_max: usize,
     /// Whether the `local-path` StorageClass and its provisioner run.
     pub local_storage: bool,

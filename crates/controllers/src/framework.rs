@@ -4,6 +4,8 @@ mod backoff;
 mod builder;
 #[cfg(test)]
 pub(crate) mod harness;
+#[cfg(test)]
+pub(crate) mod log_capture;
 mod manager;
 #[cfg(test)]
 mod tests;
@@ -17,5 +19,5 @@ pub(crate) mod pods;
 pub(crate) mod templates;
 
 pub(crate) use builder::Builder;
-pub(crate) use manager::{Context, Failure, Manager};
+pub(crate) use manager::{Context, ControllerError, Manager};
 pub use manager::{Environment, manager_user};

@@ -1,5 +1,5 @@
 //! The controllers. Each reads the cluster from shared informers and moves it towards the desired state through the
-//! Kubernetes API: a pure `plan.rs` decides, and the file beside its folder executes the plan.
+//! Kubernetes API: a pure `plan.rs` decides, and the controller executes the plan.
 //! This crate must not depend on the registry, the store or the API server.
 
 mod config;

@@ -3,7 +3,7 @@
 mod discovery;
 mod dynamic;
 mod flow_schemas;
-mod garbage;
+mod garbage_collector;
 mod namespace;
 mod podgc;
 mod resource_quota;
@@ -16,7 +16,7 @@ use crate::framework::Manager;
 pub(crate) fn register(manager: &mut Manager) {
     manager.add("namespace-controller", namespace::run);
     manager.add("pod-garbage-collector", podgc::run);
-    manager.add("generic-garbage-collector", garbage::run);
+    manager.add("generic-garbage-collector", garbage_collector::run);
     manager.add("resourcequota-controller", resource_quota::run);
     manager.add("flow-schema-controller", flow_schemas::run);
 }

@@ -53,9 +53,10 @@ impl Executor {
 
     async fn bind(&self, pod: &PodInfo, node: &str) -> Outcome {
         let Some(request) = PLUGINS.iter().find_map(|plugin| plugin.bind(pod, node, &self.api)) else { return Outcome::Failed };
-        // After these errors the pod is gone or has a node already, and the watch will show which.
+        // After these errors the pod is gone, is about to be deleted with its namespace, or already has a node. The watch will show which.
         let mut is_obsolete = false;
-        let request = async { request.await.inspect_err(|error| is_obsolete = error.is_not_found() || error.is_conflict()) };
+        let is_expected = |error: &RequestError| error.is_not_found() || error.is_conflict() || error.is_namespace_terminating();
+        let request = async { request.await.inspect_err(|error| is_obsolete = is_expected(error)) };
         let Err(error) = with_timeout(request).await else {
             self.recorder.event(pod.pod.as_ref(), EventKind::Normal, "Scheduled", format!("Successfully assigned {} to {node}", pod.key));
             return Outcome::Bound;
@@ -98,7 +99,7 @@ impl Executor {
         }
     }
 
-    /// Records a failed attempt as an event, and in the pod's status unless that says the same already.
+    /// Records a failed attempt as an event, and in the pod's PodScheduled condition if that changes.
     async fn report(&self, info: &PodInfo, reason: &str, message: &str, nominated_node: Option<&str>) {
         let pod = info.pod.as_ref();
         self.recorder.event(pod, EventKind::Warning, "FailedScheduling", message.to_owned());

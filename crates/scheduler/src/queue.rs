@@ -10,17 +10,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tricorn_client::Key;
+use tricorn_net::Backoff;
 
 pub(crate) use self::nominator::Nominator;
 use crate::cache::PodInfo;
 use crate::framework::{ClusterEvent, QueueingHint};
 use crate::plugins::PLUGINS;
 
-/// The back-off after the first failed attempt. It doubles with each further one.
+/// The back-off after the first failed attempt. It doubles with each further one, up to [`MAX_BACKOFF`].
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// An unschedulable pod is tried again after this time even if no event requeues it.
-const MAX_UNSCHEDULABLE: Duration = Duration::from_mins(5);
+const MAX_UNSCHEDULABLE_DURATION: Duration = Duration::from_mins(5);
 /// How often one pod may skip its back-off. The limit keeps a stream of storage events from starving the other pods.
 const MAX_SKIPPED_BACKOFFS: u32 = 10;
 
@@ -44,7 +45,7 @@ impl State {
     fn timer(self) -> Option<Instant> {
         match self {
             Self::Backoff { until } => Some(until),
-            Self::Unschedulable { since } => Some(since + MAX_UNSCHEDULABLE),
+            Self::Unschedulable { since } => Some(since + MAX_UNSCHEDULABLE_DURATION),
             Self::Gated | Self::Active | Self::InFlight(_) => None,
         }
     }
@@ -62,7 +63,7 @@ struct Entry {
 impl Entry {
     fn backoff(&self) -> Duration {
         let failures = self.attempts.saturating_sub(self.skipped_backoffs);
-        INITIAL_BACKOFF.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(MAX_BACKOFF)
+        Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF).delay(failures.saturating_sub(1))
     }
 }
 

@@ -20,16 +20,16 @@ use crate::scheduler::{Outcome, Scheduler, Update};
 /// No further pod is scheduled while this many actions are running.
 const MAX_CONCURRENT_ACTIONS: usize = 64;
 
-/// What the scheduler is given.
+/// What the scheduler needs from the process that runs it.
 #[derive(Clone)]
 pub struct Context {
-    /// How the API is reached.
+    /// The API client, with the scheduler's identity.
     pub client: Client,
-    /// The shared caches.
+    /// The shared informers.
     pub informers: Informers,
-    /// Where events go.
+    /// Records events.
     pub recorder: Recorder,
-    /// Cancelled when the scheduler is to stop.
+    /// Cancelled to stop the scheduler.
     pub shutdown: CancellationToken,
 }
 

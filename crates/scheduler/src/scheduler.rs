@@ -208,7 +208,7 @@ impl Scheduler {
         Some(waiting.node)
     }
 
-    /// Takes an assumed pod off its node. If the watch has shown it bound in the meantime, that stands.
+    /// Takes an assumed pod off its node. Does nothing if the watch has shown it bound in the meantime.
     fn forget_assumed(&mut self, pod: &PodInfo, now: Instant) {
         if self.cache.pod(&pod.key).is_some_and(|cached| cached.node_name().is_none() && cached.is_same_pod(pod)) {
             self.cache.remove_pod(&pod.key);

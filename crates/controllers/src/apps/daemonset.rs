@@ -1,4 +1,4 @@
-//! The DaemonSet controller: one pod on every suitable node.
+//! The DaemonSet controller: runs one pod on every eligible node.
 
 mod plan;
 #[cfg(test)]
@@ -14,11 +14,11 @@ use kube::ResourceExt;
 use kube::core::SelectorExt;
 use tricorn_client::{EventKind, Index, Informer, Key, Next, RequestError};
 
-use self::plan::{Plan, daemon_template, pin, plan, status, target};
+use self::plan::{Plan, daemon_template, pin_to_node, plan, status, target_node};
 use super::history::History;
 use crate::framework::owners::controller_reference;
-use crate::framework::pod_control::{PodControl, Round, Workload};
-use crate::framework::{Builder, Context, Failure, labels, pods, templates};
+use crate::framework::pod_control::{PodControl, SyncState, Workload};
+use crate::framework::{Builder, Context, ControllerError, labels, pods, templates};
 
 impl Workload for DaemonSet {
     const COMPONENT: &str = "daemonset-controller";
@@ -27,9 +27,9 @@ impl Workload for DaemonSet {
         Some(self.spec.as_ref()?.selector.clone())
     }
 
-    /// A node that refuses its pod must not hold up the others.
-    fn slot(pod: &Pod) -> String {
-        target(pod).unwrap_or_default()
+    /// Each node backs off separately, so that a kubelet that rejects its pod does not delay the other nodes.
+    fn backoff_key(pod: &Pod) -> String {
+        target_node(pod).unwrap_or_default()
     }
 }
 
@@ -40,7 +40,7 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "daemonset");
     let this = Arc::new(Controller {
         control: PodControl::new(&context, &mut builder),
@@ -63,15 +63,15 @@ fn affects_placement(old: &Node, new: &Node) -> bool {
 impl Controller {
     async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
         let control = &self.control;
-        let Some(round) = control.begin(key) else { return Ok(Next::Done) };
-        let set = round.owner.as_ref();
+        let Some(sync) = control.begin_sync(key) else { return Ok(Next::Done) };
+        let set = sync.owner.as_ref();
         let Some(spec) = &set.spec else { return Ok(Next::Done) };
         let Some(selector) = labels::workload_selector(&spec.selector) else {
             let text = "This daemon set is selecting all pods. A non-empty selector is required.";
             control.recorder.event(set, EventKind::Warning, "SelectingAll", text);
             return Ok(Next::Done);
         };
-        let owned = control.claim(&round).await?;
+        let owned = control.claim(&sync).await?;
         let history = History::claim(&control.objects, &self.revisions, set, &selector, &owned).await?;
         let latest = history.record(&spec.template, set.status.as_ref().and_then(|status| status.collision_count)).await?;
         let template = daemon_template(set, &latest.hash);
@@ -83,9 +83,9 @@ impl Controller {
         }
         let (nodes, now) = (self.relevant_nodes(&template, &owned), control.clock.now());
         let mut executed = Ok(());
-        if round.may_act() {
-            let plan = plan(set, &template, &nodes, &owned, &latest.hash, |node| round.is_backing_off(node), now);
-            executed = self.execute(&round, &template, plan).await;
+        if sync.may_manage_pods() {
+            let plan = plan(set, &template, &nodes, &owned, &latest.hash, |node| sync.is_backing_off(node), now);
+            executed = self.execute(&sync, &template, plan).await;
             history.truncate(&[&latest.name], spec.revision_history_limit).await?;
         }
         let mut status = status(set, &template, &nodes, &owned, &latest.hash, now);
@@ -93,25 +93,26 @@ impl Controller {
         if set.status.as_ref() != Some(&status) {
             control.objects.update_status(&DaemonSet { status: Some(status), ..set.clone() }).await?;
         }
-        executed.map(|()| control.next(&round, pods::next_available(&owned, spec.min_ready_seconds.unwrap_or(0), now)))
+        executed.map(|()| control.next(&sync, pods::next_available(&owned, spec.min_ready_seconds.unwrap_or(0), now)))
     }
 
     /// The nodes that match the template's `nodeSelector` or have one of the pods, ordered by name.
     fn relevant_nodes(&self, template: &PodTemplateSpec, owned: &[Arc<Pod>]) -> Vec<Arc<Node>> {
         let required = template.spec.as_ref().and_then(|spec| spec.node_selector.clone()).unwrap_or_default();
-        let occupied = owned.iter().filter_map(|pod| self.nodes.informer().named(&target(pod)?));
+        let occupied = owned.iter().filter_map(|pod| self.nodes.informer().named(&target_node(pod)?));
         let nodes = labels::selected(&self.nodes, "", &required).into_iter().chain(occupied);
         nodes.map(|node| (node.name_any(), node)).collect::<BTreeMap<_, _>>().into_values().collect()
     }
 
-    async fn execute(&self, round: &Round<DaemonSet>, template: &PodTemplateSpec, plan: Plan) -> Result<(), RequestError> {
-        let (set, namespace) = (round.owner.as_ref(), &round.key.namespace);
+    async fn execute(&self, sync: &SyncState<DaemonSet>, template: &PodTemplateSpec, plan: Plan) -> Result<(), RequestError> {
+        let (set, namespace) = (sync.owner.as_ref(), &sync.key.namespace);
         for pod in &plan.failed {
             let node = pods::node(pod).unwrap_or_default();
             let text = format!("Found failed daemon pod {namespace}/{} on node {node}, will try to kill it", pods::name(pod));
             self.control.recorder.event(set, EventKind::Warning, "FailedDaemonPod", text);
         }
-        let to_create = plan.create.iter().map(|node| templates::pod_from(&pin(template, node), namespace, controller_reference(set)));
-        self.control.execute(round, to_create.collect(), plan.delete).await
+        let to_create =
+            plan.create.iter().map(|node| templates::pod_from(&pin_to_node(template, node), namespace, controller_reference(set)));
+        self.control.execute(sync, to_create.collect(), plan.delete).await
     }
 }

@@ -1,13 +1,13 @@
-//! Deployments: a sequence of ReplicaSets, of which the newest one is to hold all pods.
+//! The Deployment controller: keeps one ReplicaSet per pod template, and rolls the replicas over to the newest.
 
 mod conditions;
-mod numbers;
+mod controller;
 mod plan;
 mod revisions;
-mod runner;
+mod scaling;
 mod status;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use numbers::scaled;
-pub(crate) use runner::run;
+pub(crate) use controller::run;
+pub(crate) use scaling::resolve_int_or_percent;

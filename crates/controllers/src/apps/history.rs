@@ -18,15 +18,15 @@ use crate::framework::owners::{claim_all, claim_candidates, controller_reference
 use crate::framework::templates;
 
 /// Label of a pod: the hash (DaemonSet) or name (StatefulSet) of its revision. Label of a revision: its hash.
-pub(super) const HASH: &str = "controller-revision-hash";
+pub(super) const REVISION_HASH_LABEL: &str = "controller-revision-hash";
 /// Annotation: why a revision was made, for `kubectl rollout history`.
-const CAUSE: &str = "kubernetes.io/change-cause";
-/// Longest part of the owner's name that leaves room for a hash in a revision's name.
-const PREFIX_CHARACTERS: usize = 242;
+const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
+/// Maximum length of the owner's name in a revision's name, which must also fit a hash.
+const MAX_PREFIX_BYTES: usize = 242;
 /// Unused revisions that are kept if the owner sets no limit.
-const DEFAULT_LIMIT: i32 = 10;
+const DEFAULT_HISTORY_LIMIT: i32 = 10;
 
-/// The revision of an owner's present template.
+/// The revision of an owner's current template.
 pub(super) struct Latest {
     pub(super) name: String,
     pub(super) hash: String,
@@ -63,8 +63,8 @@ impl<'a, O: Kind> History<'a, O> {
 
     /// Makes sure that `template` has a revision, numbered above those of all other templates.
     pub(super) async fn record(&self, template: &PodTemplateSpec, collisions: Option<i32>) -> Result<Latest, RequestError> {
-        let holds = holds(template);
-        let (same, others): (Vec<_>, Vec<_>) = self.revisions.iter().partition(|revision| holds(revision));
+        let matches_template = matches_template(template);
+        let (same, others): (Vec<_>, Vec<_>) = self.revisions.iter().partition(|revision| matches_template(revision));
         let (number, collisions) = (others.last().map_or(0, |other| other.revision).saturating_add(1), collisions.unwrap_or(0));
         // Of duplicates, take one that pods are running, so that they are not replaced.
         let Some(found) = same.into_iter().max_by_key(|revision| self.has_pods(revision)) else {
@@ -74,14 +74,14 @@ impl<'a, O: Kind> History<'a, O> {
             let patch = json!({"metadata": {"resourceVersion": found.metadata.resource_version}, "revision": number});
             self.objects.merge::<ControllerRevision>(found.metadata.namespace.as_deref(), &found.name_any(), patch).await?;
         }
-        let hash = found.labels().get(HASH).cloned().unwrap_or_else(|| hash(template, collisions));
+        let hash = found.labels().get(REVISION_HASH_LABEL).cloned().unwrap_or_else(|| hash(template, collisions));
         Ok(Latest { name: found.name_any(), hash, collisions })
     }
 
     async fn create(&self, template: &PodTemplateSpec, number: i64, mut collisions: i32) -> Result<Latest, RequestError> {
         loop {
             let hash = hash(template, collisions);
-            let latest = Latest { name: format!("{:.PREFIX_CHARACTERS$}-{hash}", self.owner.name_any()), hash, collisions };
+            let latest = Latest { name: format!("{:.MAX_PREFIX_BYTES$}-{hash}", self.owner.name_any()), hash, collisions };
             if self.owner.meta().deletion_timestamp.is_some() {
                 return Ok(latest);
             }
@@ -90,9 +90,9 @@ impl<'a, O: Kind> History<'a, O> {
                 Err(error) if !error.is_namespace_terminating() => return Err(error),
                 _ => return Ok(latest),
             };
-            // Usually the cache has not shown our own revision yet.
+            // Usually it is our own revision, which is not cached yet.
             match self.objects.get::<ControllerRevision>(self.owner.meta().namespace.as_deref(), &latest.name).await? {
-                Some(existing) if holds(template)(&existing) => return Ok(latest),
+                Some(existing) if matches_template(template)(&existing) => return Ok(latest),
                 Some(_) if collisions < i32::MAX => collisions += 1,
                 _ => return Err(error),
             }
@@ -105,19 +105,20 @@ impl<'a, O: Kind> History<'a, O> {
         revision.metadata.namespace = self.owner.namespace();
         revision.metadata.owner_references = Some(vec![controller_reference(self.owner)]);
         revision.metadata.labels = template.metadata.as_ref().and_then(|meta| meta.labels.clone());
-        revision.labels_mut().insert(HASH.to_owned(), latest.hash.clone());
-        revision.metadata.annotations = self.owner.annotations().get(CAUSE).map(|cause| [(CAUSE.to_owned(), cause.clone())].into());
+        revision.labels_mut().insert(REVISION_HASH_LABEL.to_owned(), latest.hash.clone());
+        revision.metadata.annotations =
+            self.owner.annotations().get(CHANGE_CAUSE).map(|cause| [(CHANGE_CAUSE.to_owned(), cause.clone())].into());
         revision
     }
 
     fn has_pods(&self, revision: &ControllerRevision) -> bool {
-        let names = [revision.labels().get(HASH), revision.metadata.name.as_ref()];
-        self.pods.iter().filter_map(|pod| pod.labels().get(HASH)).any(|label| names.contains(&Some(label)))
+        let names = [revision.labels().get(REVISION_HASH_LABEL), revision.metadata.name.as_ref()];
+        self.pods.iter().filter_map(|pod| pod.labels().get(REVISION_HASH_LABEL)).any(|label| names.contains(&Some(label)))
     }
 
     /// Deletes the oldest revisions beyond `limit` that have no pods and are not named in `keep`. A negative limit keeps all.
     pub(super) async fn truncate(&self, keep: &[&str], limit: Option<i32>) -> Result<(), RequestError> {
-        let limit = usize::try_from(limit.unwrap_or(DEFAULT_LIMIT)).unwrap_or(usize::MAX);
+        let limit = usize::try_from(limit.unwrap_or(DEFAULT_HISTORY_LIMIT)).unwrap_or(usize::MAX);
         let is_unused = |revision: &ControllerRevision| !keep.contains(&revision.name_any().as_str()) && !self.has_pods(revision);
         let unused: Vec<_> = self.revisions.iter().filter(|revision| is_unused(revision)).collect();
         for revision in &unused[..unused.len().saturating_sub(limit)] {
@@ -145,9 +146,9 @@ fn data(template: &PodTemplateSpec) -> Value {
 }
 
 /// Returns a test for whether a revision holds `template`, as it is or as [`data`] writes it.
-fn holds(template: &PodTemplateSpec) -> impl Fn(&ControllerRevision) -> bool {
+fn matches_template(template: &PodTemplateSpec) -> impl Fn(&ControllerRevision) -> bool {
     let written = PodTemplateSpec::deserialize(&data(template)["spec"]["template"]).ok();
-    move |revision| template_of(revision).is_some_and(|held| held == *template || Some(&held) == written.as_ref())
+    move |revision| template_of(revision).is_some_and(|stored| stored == *template || Some(&stored) == written.as_ref())
 }
 
 /// The template that a revision holds.

@@ -24,13 +24,13 @@ pub(crate) fn with_image(image: &str) -> Value {
     json!({"spec": {"template": {"spec": {"containers": [{"name": "c", "image": image}]}}}})
 }
 
-/// The owned pods that count as replicas, once the controllers have settled.
+/// The owned pods that count as replicas, once the controllers are idle.
 pub(crate) async fn active_pods(h: &Harness) -> Vec<Pod> {
-    h.settle().await;
+    h.wait_idle().await;
     h.list::<Pod>().await.into_iter().filter(|pod| pods::is_active(pod) && !pod.owner_references().is_empty()).collect()
 }
 
-/// Plays the kubelet until all pods are ready and no more come.
+/// Acts as the kubelet until all pods are ready and no more are created.
 pub(crate) async fn run_pods(h: &Harness) -> Vec<Pod> {
     loop {
         let active = active_pods(h).await;
@@ -41,7 +41,7 @@ pub(crate) async fn run_pods(h: &Harness) -> Vec<Pod> {
     }
 }
 
-/// Calls `lose` on each pod of a workload with one replica, and asserts that replacements stop coming at once, but do come.
+/// Calls `lose` on each pod of a workload with one replica, and asserts that replacements are delayed but still created.
 pub(crate) async fn assert_backs_off(h: &Harness, lose: impl AsyncFn(&str)) {
     let lose_next = async || {
         let pod = h.until("there is a pod", async || active_pods(h).await.pop()).await;

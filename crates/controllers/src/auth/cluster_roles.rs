@@ -8,7 +8,7 @@ use kube::core::{Selector, SelectorExt};
 use serde_json::json;
 use tricorn_client::{Informer, Key, Next, Objects, RequestError};
 
-use crate::framework::{Builder, Context, Failure};
+use crate::framework::{Builder, Context, ControllerError};
 
 /// The only value of the index of aggregated roles.
 const AGGREGATED: &str = "aggregated";
@@ -19,7 +19,7 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "ClusterRoleAggregator");
     let this = Controller { roles: builder.watches(), objects: context.objects() };
     let aggregated = builder.index(|role: &ClusterRole| Vec::from_iter(role.aggregation_rule.as_ref().map(|_| AGGREGATED.to_owned())));
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_are_summed_up_once() {
+    fn aggregated_rules_are_deduplicated() {
         let role = |value: serde_json::Value| -> Arc<ClusterRole> { Arc::new(serde_json::from_value(value).unwrap()) };
         let rule = json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]});
         let sum =

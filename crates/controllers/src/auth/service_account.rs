@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tricorn_client::{Informer, Key, Next, Objects, RequestError};
 
 use super::{enqueue_namespace, is_active};
-use crate::framework::{Builder, Context, Failure};
+use crate::framework::{Builder, Context, ControllerError};
 
 /// The account of pods that name no other.
 const NAME: &str = "default";
@@ -19,7 +19,7 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "serviceaccount");
     let this = Controller { namespaces: builder.watches(), accounts: context.informers.named(NAME), objects: context.objects() };
     builder.on_change(&this.accounts, enqueue_namespace);

@@ -18,10 +18,10 @@ use kube::api::PropagationPolicy;
 use parking_lot::Mutex;
 use tricorn_client::{Clock, Deletion, EventKind, Informer, Key, Next, Objects, Recorder, RequestError};
 
-use crate::framework::{Builder, Context, Failure, owners};
+use crate::framework::{Builder, Context, ControllerError, owners};
 
 /// Timers do not follow the wall clock when it is stepped or the host is suspended, so a long wait is taken in parts.
-const LONGEST_WAIT: Duration = Duration::from_secs(300);
+const MAX_REQUEUE_DELAY: Duration = Duration::from_secs(300);
 
 /// The UID, schedule and time zone of a CronJob.
 type Timing = (Option<String>, String, Option<String>);
@@ -37,7 +37,7 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "cronjob").workers(5);
     let this = Arc::new(Controller {
         cronjobs: builder.watches(),
@@ -78,7 +78,7 @@ impl Controller {
             self.delete(&cronjob, &job.name_any(), job.uid()).await?;
         }
         started?;
-        Ok(due.next.map_or(Next::Done, |next| Next::After(self.clock.until(next).min(LONGEST_WAIT))))
+        Ok(due.next.map_or(Next::Done, |next| Next::After(self.clock.until(next).min(MAX_REQUEUE_DELAY))))
     }
 
     /// The CronJob's Jobs, including active ones that the cache has not seen yet.
@@ -142,6 +142,8 @@ impl Controller {
         let deleted = self.objects.delete::<Job>(cronjob.metadata.namespace.as_deref(), name, &deletion).await;
         match &deleted {
             Ok(()) => self.recorder.event(cronjob, EventKind::Normal, "SuccessfulDelete", format!("Deleted job {name}")),
+            // The UID precondition failed: the Job is already gone, and another has its name.
+            Err(error) if error.is_conflict() => {}
             Err(error) => self.recorder.event(cronjob, EventKind::Warning, "FailedDelete", error.to_string()),
         }
         deleted

@@ -1,12 +1,12 @@
-//! Jobs: pods that run to completion, each counted exactly once.
+//! The Job controller: runs pods to completion, and counts each finished pod exactly once.
 
 mod backoff;
+mod controller;
 mod indexes;
 mod plan;
 mod policy;
-mod runner;
 #[cfg(test)]
 mod tests;
 pub(crate) mod ttl;
 
-pub(crate) use runner::run;
+pub(crate) use controller::run;

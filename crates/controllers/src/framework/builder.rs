@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tricorn_client::{Change, Index, Informer, Key, Kind, Next, Queue, RequestError, Subscription};
 
 use super::owners::controller_keys;
-use super::{Context, Failure};
+use super::{Context, ControllerError};
 
 /// Keys that a controller reconciles at a time, unless it says otherwise.
 const DEFAULT_WORKERS: usize = 4;
@@ -84,7 +84,7 @@ impl<Q: Clone + Eq + Hash + Debug + Display + Send + Sync + 'static> Builder<Q> 
         self.reads().index(function)
     }
 
-    /// Calls `handler` for each change in `informer`, beginning with `Added` for each object there is once all caches have synced.
+    /// Calls `handler` for each change in `informer`, starting with `Added` for each existing object once all caches have synced.
     pub(crate) fn on_change<K: Resource + Send + Sync + 'static>(
         &mut self,
         informer: &Informer<K>,
@@ -95,7 +95,7 @@ impl<Q: Clone + Eq + Hash + Debug + Display + Send + Sync + 'static> Builder<Q> 
         self.handlers.push(Box::new(move || informer.subscribe(move |change| handler(change, &queue))));
     }
 
-    /// Runs `task` beside the workers, from when the caches have synced until it or the controller ends.
+    /// Runs `task` alongside the workers, from when the caches have synced until it or the controller ends.
     pub(crate) fn task(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.push(task.boxed());
     }
@@ -106,8 +106,9 @@ impl<Q: Clone + Eq + Hash + Debug + Display + Send + Sync + 'static> Builder<Q> 
     }
 
     /// Waits for the caches, attaches the handlers and calls `reconcile` for each queued key until shutdown.
-    /// A key whose reconcile fails or panics is retried with back-off.
-    pub(crate) async fn reconcile<S, R>(self, state: Arc<S>, reconcile: impl Fn(Arc<S>, Q) -> R) -> Result<(), Failure>
+    /// A key whose reconcile fails or panics is retried with back-off. The queue logs errors that a stale cache explains (a conflict,
+    /// an object that is gone or already exists) at debug level, and warns only if they persist, so `reconcile` can simply return them.
+    pub(crate) async fn reconcile<S, R>(self, state: Arc<S>, reconcile: impl Fn(Arc<S>, Q) -> R) -> Result<(), ControllerError>
     where
         R: Future<Output = Result<Next, RequestError>> + Send + 'static,
     {

@@ -34,7 +34,7 @@ use super::{Manager, manager_user};
 use crate::{Config, Environment};
 
 /// A condition that does not hold after this long fails the test.
-const DEADLINE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a condition is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -67,7 +67,7 @@ impl Harness {
         Self::with_config(names, Config::default()).await
     }
 
-    /// The same with other settings.
+    /// Like [`Harness::start`], with other settings.
     pub(crate) async fn with_config(names: &[&'static str], config: Config) -> Self {
         let names = names.to_vec();
         Self::with_controllers(config, move |manager| {
@@ -99,7 +99,7 @@ impl Harness {
     pub(crate) fn resume(&mut self) {
         assert!(self.term.is_none(), "the controllers are running");
         let (api, denials) = (self.api.clone(), self.denials.clone());
-        let connect = move |user| client_noting_denials(&api, user, &denials);
+        let connect = move |user| client_recording_denials(&api, user, &denials);
         let (shutdown, mut manager) = (CancellationToken::new(), Manager::default());
         let informers = Informers::new(connect(manager_user()), shutdown.clone());
         let (recorder, recording) = Recorder::new(connect(manager_user()), "controllermanager", "", shutdown.clone());
@@ -120,7 +120,7 @@ impl Harness {
         term.informers.stopped().await;
     }
 
-    /// A change of leader.
+    /// Simulates a change of leader.
     pub(crate) async fn restart(&mut self) {
         self.stop().await;
         self.resume();
@@ -128,31 +128,31 @@ impl Harness {
 
     /// Waits until the controllers have seen every change and have nothing left to do. Delayed work and retries that are not due yet
     /// are not waited for. Call it before asserting that something did not happen.
-    pub(crate) async fn settle(&self) {
+    pub(crate) async fn wait_idle(&self) {
         let Some(term) = &self.term else { return };
-        // Twice: the work that the first check saw end may have written something.
-        let is_quiet = async || term.informers.are_current().await && term.activity.is_idle();
+        // Checked twice, because work that ended during the first check may have written something.
+        let is_idle = async || term.informers.are_current().await && term.activity.is_idle();
         self.until("the controllers are idle", async || {
             tokio::time::sleep(POLL_INTERVAL).await;
-            (is_quiet().await && is_quiet().await).then_some(())
+            (is_idle().await && is_idle().await).then_some(())
         })
         .await;
     }
 
     /// Moves the controllers' clock forward, and waits for the work that falls due.
     pub(crate) async fn advance(&self, by: Duration) {
-        self.settle().await;
+        self.wait_idle().await;
         self.clock.advance(by);
-        self.settle().await;
+        self.wait_idle().await;
     }
 
-    /// Waits until `check` returns something.
+    /// Waits until `check` returns `Some`. `what` describes the condition for the timeout message.
     pub(crate) async fn until<T>(&self, what: &str, check: impl AsyncFnMut() -> Option<T>) -> T {
         self.poll(check).await.unwrap_or_else(|| panic!("timed out waiting until {what}"))
     }
 
     async fn poll<T>(&self, mut check: impl AsyncFnMut() -> Option<T>) -> Option<T> {
-        let deadline = Instant::now() + DEADLINE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let found = check().await;
             self.assert_no_denials();
@@ -256,10 +256,10 @@ fn split<K: Kind<Scope: 'static>>(name: &str) -> (Option<&str>, &str) {
     name.split_once('/').map_or((default_namespace::<K>(), name), |(namespace, name)| (Some(namespace), name))
 }
 
-/// A client that acts as `user` and adds each refusal for want of a permission to `denials`. Admission answers 403 too, which is no denial.
-fn client_noting_denials(api: &ApiServer, user: UserInfo, denials: &Arc<Mutex<Vec<String>>>) -> Client {
+/// A client that acts as `user` and adds each RBAC denial to `denials`. A 403 from admission is not recorded.
+fn client_recording_denials(api: &ApiServer, user: UserInfo, denials: &Arc<Mutex<Vec<String>>>) -> Client {
     let (service, denials) = (api.local_service(user, None), denials.clone());
-    let noting = tower::service_fn(move |request: http::Request<Body>| {
+    let service_recording_denials = tower::service_fn(move |request: http::Request<Body>| {
         let (service, denials) = (service.clone(), denials.clone());
         async move {
             let Ok(response) = service.oneshot(request).await;
@@ -273,5 +273,5 @@ fn client_noting_denials(api: &ApiServer, user: UserInfo, denials: &Arc<Mutex<Ve
             Ok(http::Response::from_parts(head, body.into()))
         }
     });
-    in_process(noting, "default")
+    in_process(service_recording_denials, "default")
 }

@@ -9,16 +9,17 @@ use kube::Client;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
-use tricorn_client::{Clock, Informers, Objects, Recorder, RequestError, exponential_backoff, survive};
+use tricorn_client::{Clock, Informers, Objects, Recorder, RequestError, survive};
 use tricorn_meta::UserInfo;
+use tricorn_net::Backoff;
 
 use super::builder::Activity;
 use crate::Config;
 
-/// Delay before a failed controller is first restarted; it doubles with each failure in a row.
-const RESTART_FIRST: Duration = Duration::from_secs(1);
-/// Longest such delay. A controller that has run for longer starts again at the first.
-const RESTART_MAX: Duration = Duration::from_secs(60);
+/// The delays before a controller that keeps failing is restarted.
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+/// A controller that has run for longer than this starts again at the shortest delay.
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
 /// How long a controller may take to stop before it is dropped.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -36,11 +37,11 @@ pub struct Environment {
     pub informers: Informers,
     /// Settings.
     pub config: Arc<Config>,
-    /// Where events go.
+    /// Records events.
     pub recorder: Recorder,
-    /// The time.
+    /// The clock, which tests can advance.
     pub clock: Clock,
-    /// Cancelled when the controllers are to stop.
+    /// Cancelled to stop the controllers.
     pub shutdown: CancellationToken,
 }
 
@@ -73,10 +74,10 @@ impl Context {
     }
 }
 
-/// Why a controller could not go on.
+/// A fatal error of a controller, after which the manager restarts it.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
-    /// A request that it cannot do without failed.
+pub(crate) enum ControllerError {
+    /// A request that the controller needs in order to start has failed.
     #[error(transparent)]
     Request(#[from] RequestError),
     /// Its settings are invalid.
@@ -84,7 +85,7 @@ pub(crate) enum Failure {
     Config(String),
 }
 
-type Run = Box<dyn Fn(Context) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync>;
+type Run = Box<dyn Fn(Context) -> BoxFuture<'static, Result<(), ControllerError>> + Send + Sync>;
 
 /// The registered controllers.
 #[derive(Default)]
@@ -97,7 +98,7 @@ impl Manager {
     /// Registers a controller that acts as `system:serviceaccount:kube-system:NAME`, and so has the role `system:controller:NAME`.
     pub(crate) fn add<R>(&mut self, name: &'static str, run: impl Fn(Context) -> R + Send + Sync + 'static)
     where
-        R: Future<Output = Result<(), Failure>> + Send + 'static,
+        R: Future<Output = Result<(), ControllerError>> + Send + 'static,
     {
         self.controllers.push((name, Box::new(move |context| run(context).boxed())));
     }
@@ -134,14 +135,14 @@ async fn supervise(context: Context, run: Run) {
         if context.shutdown.is_cancelled() {
             return;
         }
-        if context.clock.instant() - started > RESTART_MAX {
+        if context.clock.instant() - started > BACKOFF_RESET_AFTER {
             failures = 0;
         }
-        let delay = exponential_backoff(RESTART_FIRST, RESTART_MAX, failures);
+        let delay = RESTART_BACKOFF.delay(failures);
         failures += 1;
         match outcome {
-            Some(Err(error)) => error!(controller, ?delay, %error, "controller failed; restarting it"),
-            _ => error!(controller, ?delay, "controller stopped unexpectedly; restarting it"),
+            Some(Err(error)) => error!(controller, delay_seconds = delay.as_secs(), %error, "controller failed; restarting it"),
+            _ => error!(controller, delay_seconds = delay.as_secs(), "controller stopped unexpectedly; restarting it"),
         }
         if context.shutdown.run_until_cancelled(context.clock.sleep(delay)).await.is_none() {
             return;

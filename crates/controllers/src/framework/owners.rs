@@ -1,4 +1,4 @@
-//! Who owns what: controller references, and the question whether a controller may claim an object.
+//! Controller references, and the adoption and release of objects by their controller.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub(crate) fn controller_keys<K: Resource>(kind: &str, change: &Change<K>) -> im
     change.old().into_iter().chain([change.latest()]).filter_map(move |object| controller_key(kind, object.meta()))
 }
 
-/// A reference to `owner` as the controller of what it makes.
+/// A controller reference to `owner`, for the objects that it creates.
 pub(crate) fn controller_reference<K: Resource<DynamicType = ()>>(owner: &K) -> OwnerReference {
     OwnerReference {
         api_version: K::api_version(&()).into_owned(),
@@ -39,17 +39,17 @@ pub(crate) fn controller_reference<K: Resource<DynamicType = ()>>(owner: &K) -> 
 /// What a controller should do about an object that it may own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Claim {
-    /// It is ours and stays so.
+    /// The owner controls it, and it still matches the selector.
     Keep,
-    /// Nobody's, and it matches: take it.
+    /// It is an orphan that matches the selector.
     Adopt,
-    /// Ours, but it no longer matches: let it go.
+    /// The owner controls it, but it no longer matches the selector.
     Release,
-    /// None of our business.
+    /// It belongs to another controller, does not match, or cannot change owner because of a deletion.
     Ignore,
 }
 
-/// Decides about one object. `owner_deleting` is whether the claiming controller object is being deleted.
+/// Decides how to claim one object. `owner_deleting` is whether the claiming owner is being deleted.
 fn claim(object: &ObjectMeta, owner_uid: &str, owner_deleting: bool, matches: bool) -> Claim {
     match controller_of(object) {
         Some(owner) if owner.uid != owner_uid => Claim::Ignore,
@@ -106,8 +106,8 @@ async fn confirm_not_deleted<O: Kind>(objects: &Objects, owner: &O) -> Result<()
     if live.is_some_and(|live| live.uid() == owner.uid() && live.meta().deletion_timestamp.is_none()) {
         return Ok(());
     }
-    let source = kube::Error::Api(Status::failure("it has just been deleted", "Conflict").with_code(409).boxed());
-    Err(RequestError { operation: "adopt for", object: format!("{} {}", O::kind(&()), Key::of(owner)), source })
+    let source = kube::Error::Api(Status::failure("the owner has just been deleted", "Conflict").with_code(409).boxed());
+    Err(RequestError { operation: "adopt orphans for", object: format!("{} {}", O::kind(&()), Key::of(owner)), source })
 }
 
 /// The merge patch that adds (`adopt`) or removes an owner and its finalizer, on exactly this version of the object.
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn claims() {
+    fn objects_are_adopted_and_released_by_selector_unless_being_deleted() {
         let mut deleting = owned_by(None);
         deleting.deletion_timestamp = Some(Time(Timestamp::UNIX_EPOCH));
         for (object, owner_deleting, matches, expected) in [

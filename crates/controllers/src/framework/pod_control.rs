@@ -1,6 +1,7 @@
 //! What all controllers of pods share: watching, claiming, creating and deleting pods, with expectations and back-off.
 
 use std::collections::HashMap;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,17 +13,27 @@ use kube::core::SelectorExt;
 use parking_lot::Mutex;
 use tricorn_client::{Change, Clock, Deletion, EventKind, Index, Informer, Key, Kind, Next, Objects, Queue, Recorder, RequestError};
 
-use super::backoff::Backoff;
+use super::backoff::ReplacementBackoff;
 use super::expectations::Expectations;
 use super::owners::{claim_all, controller_of};
 use super::parallelize::slow_start;
 use super::{Builder, Context, labels, pods};
 
-/// What a controller does to a pod. The names appear in event reasons.
+/// What a controller does to a pod.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Action {
     Create,
     Delete,
+}
+
+/// The verb in event reasons and messages, as in `SuccessfulCreate`.
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Create => "Create",
+            Self::Delete => "Delete",
+        })
+    }
 }
 
 /// A kind whose objects own pods.
@@ -39,12 +50,12 @@ pub(crate) trait Workload: Kind {
         true
     }
 
-    /// Pods of the same slot back off together.
-    fn slot(_pod: &Pod) -> String {
+    /// Pods with the same key back off together.
+    fn backoff_key(_pod: &Pod) -> String {
         String::new()
     }
 
-    /// Whether it counts towards the back-off that this pod has stopped being a replica.
+    /// Whether losing this pod as a replica counts towards the back-off.
     fn is_loss(_pod: &Pod) -> bool {
         true
     }
@@ -60,32 +71,33 @@ pub(crate) trait Workload: Kind {
     }
 }
 
-/// What one reconcile knows of its workload.
-pub(crate) struct Round<W> {
+/// A workload as one sync sees it.
+pub(crate) struct SyncState<W> {
     pub(crate) key: Key,
     pub(crate) owner: Arc<W>,
     /// Whether the cache shows all earlier creations and deletions, so that pods may be counted.
-    pub(crate) is_settled: bool,
+    pub(crate) expectations_satisfied: bool,
     delays: HashMap<String, Duration>,
 }
 
-impl<W: Workload> Round<W> {
+impl<W: Workload> SyncState<W> {
     /// Whether pods may be created and deleted.
-    pub(crate) fn may_act(&self) -> bool {
-        self.is_settled && self.owner.meta().deletion_timestamp.is_none()
+    pub(crate) fn may_manage_pods(&self) -> bool {
+        self.expectations_satisfied && self.owner.meta().deletion_timestamp.is_none()
     }
 
-    pub(crate) fn is_backing_off(&self, slot: &str) -> bool {
-        self.delays.contains_key(slot)
+    /// Whether pods with this [`Workload::backoff_key`] may not be created yet.
+    pub(crate) fn is_backing_off(&self, key: &str) -> bool {
+        self.delays.contains_key(key)
     }
 }
 
 /// What is remembered of a workload between reconciles.
 #[derive(Default)]
-struct Record {
+struct WorkloadState {
     uid: Option<String>,
     generation: Option<i64>,
-    backoff: Backoff,
+    backoff: ReplacementBackoff,
 }
 
 /// The pods of all workloads of kind `W`.
@@ -97,7 +109,7 @@ pub(crate) struct PodControl<W> {
     pub(crate) pods: Informer<Pod>,
     orphans: Index<Pod>,
     expectations: Expectations,
-    records: Mutex<HashMap<Key, Record>>,
+    states: Mutex<HashMap<Key, WorkloadState>>,
 }
 
 /// Index function: the labels of pods that have no controller.
@@ -116,7 +128,7 @@ impl<W: Workload> PodControl<W> {
             pods: builder.reads(),
             orphans: builder.index(orphans_by_label),
             expectations: Expectations::default(),
-            records: Mutex::default(),
+            states: Mutex::default(),
         });
         let own = this.clone();
         builder.on_change(&this.pods, move |change, queue| own.pod_changed(change, queue));
@@ -134,20 +146,20 @@ impl<W: Workload> PodControl<W> {
         let (pod, is_gone) = (change.latest(), matches!(change, Change::Deleted(_)));
         let owner = self.owner_of(pod);
         if let Some(former) = change.old().and_then(|old| self.owner_of(old)).filter(|former| owner.as_ref() != Some(former)) {
-            self.note_loss(&former, pod);
+            self.record_loss(&former, pod);
             queue.add(former);
         }
         if let Some(owner) = owner {
             if matches!(change, Change::Added(_)) {
-                self.with_backoff(&owner, |backoff| backoff.appeared(&W::slot(pod), pods::uid(pod)));
+                self.with_backoff(&owner, |backoff| backoff.appeared(&W::backoff_key(pod), pods::uid(pod)));
             }
             if is_gone || !pods::is_active(pod) {
-                self.note_loss(&owner, pod);
+                self.record_loss(&owner, pod);
             } else if is_relabelled(change) && self.owners.get(&owner).is_some_and(|workload| !selects(workload.as_ref(), pod)) {
                 // Counted now, since the reconcile that releases the pod would replace it before the release is seen.
-                self.with_backoff(&owner, |backoff| backoff.lost(&W::slot(pod), pods::uid(pod), self.clock.instant()));
+                self.with_backoff(&owner, |backoff| backoff.lost(&W::backoff_key(pod), pods::uid(pod), self.clock.instant()));
             }
-            self.expectations.saw(&owner, change);
+            self.expectations.observe(&owner, change);
             queue.add(owner);
         } else if !is_gone && is_newly_adoptable(change) {
             let candidates = self.owners.in_namespace(&pod.namespace().unwrap_or_default());
@@ -155,50 +167,50 @@ impl<W: Workload> PodControl<W> {
         }
     }
 
-    fn note_loss(&self, owner: &Key, pod: &Pod) {
+    fn record_loss(&self, owner: &Key, pod: &Pod) {
         if W::is_loss(pod) {
-            self.with_backoff(owner, |backoff| backoff.lost(&W::slot(pod), pods::uid(pod), self.clock.instant()));
+            self.with_backoff(owner, |backoff| backoff.lost(&W::backoff_key(pod), pods::uid(pod), self.clock.instant()));
         }
     }
 
-    fn with_backoff(&self, owner: &Key, change: impl FnOnce(&mut Backoff)) {
-        if let Some(record) = self.records.lock().get_mut(owner) {
-            change(&mut record.backoff);
+    fn with_backoff(&self, owner: &Key, change: impl FnOnce(&mut ReplacementBackoff)) {
+        if let Some(state) = self.states.lock().get_mut(owner) {
+            change(&mut state.backoff);
         }
     }
 
-    /// Begins a reconcile; `None` if the workload is gone. Call it before reading pods from the cache.
-    pub(crate) fn begin(&self, key: Key) -> Option<Round<W>> {
-        let (owner, mut records) = (self.owners.get(&key), self.records.lock());
+    /// Starts a sync; `None` if the workload is gone. Call it before reading pods from the cache.
+    pub(crate) fn begin_sync(&self, key: Key) -> Option<SyncState<W>> {
+        let (owner, mut states) = (self.owners.get(&key), self.states.lock());
         let Some(owner) = owner else {
-            records.remove(&key);
+            states.remove(&key);
             self.expectations.forget(&key);
             return None;
         };
-        let (meta, record) = (owner.meta(), records.entry(key.clone()).or_default());
-        if record.uid != meta.uid {
+        let (meta, state) = (owner.meta(), states.entry(key.clone()).or_default());
+        if state.uid != meta.uid {
             self.expectations.forget(&key);
         }
         // A change of the spec may be the fix, so it ends the back-off.
-        if (&record.uid, record.generation) != (&meta.uid, meta.generation) {
-            *record = Record { uid: meta.uid.clone(), generation: meta.generation, backoff: Backoff::default() };
+        if (&state.uid, state.generation) != (&meta.uid, meta.generation) {
+            *state = WorkloadState { uid: meta.uid.clone(), generation: meta.generation, backoff: ReplacementBackoff::default() };
         }
-        if record.backoff.take_unreported() {
+        if state.backoff.take_unreported() {
             let message = "Back-off replacing pods that keep failing or being removed; see the pods' status and events for the cause";
             self.recorder.event(owner.as_ref(), EventKind::Warning, "BackOff", message);
         }
-        let delays = record.backoff.delays(self.clock.instant());
-        Some(Round { is_settled: self.expectations.satisfied(&key), key, owner, delays })
+        let delays = state.backoff.delays(self.clock.instant());
+        Some(SyncState { expectations_satisfied: self.expectations.satisfied(&key), key, owner, delays })
     }
 
     /// When to reconcile again although nothing changes: after `delay`, when a back-off ends, or when expectations expire.
-    pub(crate) fn next(&self, round: &Round<W>, delay: Option<Duration>) -> Next {
-        Next::earliest([delay, round.delays.values().min().copied(), self.expectations.left(&round.key)])
+    pub(crate) fn next(&self, sync: &SyncState<W>, delay: Option<Duration>) -> Next {
+        Next::earliest([delay, sync.delays.values().min().copied(), self.expectations.time_until_expiry(&sync.key)])
     }
 
     /// The workload's pods, after it has adopted the orphans that match it and released the pods that no longer do.
-    pub(crate) async fn claim(&self, round: &Round<W>) -> Result<Vec<Arc<Pod>>, RequestError> {
-        let (owner, namespace) = (round.owner.as_ref(), &round.key.namespace);
+    pub(crate) async fn claim(&self, sync: &SyncState<W>) -> Result<Vec<Arc<Pod>>, RequestError> {
+        let (owner, namespace) = (sync.owner.as_ref(), &sync.key.namespace);
         let mut candidates = self.pods.controlled_by(owner.meta().uid.as_deref().unwrap_or_default());
         let label_selector = owner.label_selector().unwrap_or_default();
         let Some(selector) = labels::workload_selector(&label_selector) else { return Ok(candidates) };
@@ -209,45 +221,45 @@ impl<W: Workload> PodControl<W> {
         claim_all(&self.objects, candidates, owner, W::POD_FINALIZER, |pod| selector.matches(pod.labels()) && owner.accepts(pod)).await
     }
 
-    /// Creates and deletes pods. In a slot that is backing off nothing is created, and a failed pod stays for people to look at.
-    pub(crate) async fn execute(&self, round: &Round<W>, to_create: Vec<Pod>, to_delete: Vec<Arc<Pod>>) -> Result<(), RequestError> {
-        self.execute_with(round, to_create, to_delete, |_| std::future::ready(Ok(()))).await
+    /// Creates and deletes pods. While a key is backing off, its pods are not created, and its failed pods are kept for inspection.
+    pub(crate) async fn execute(&self, sync: &SyncState<W>, to_create: Vec<Pod>, to_delete: Vec<Arc<Pod>>) -> Result<(), RequestError> {
+        self.execute_with(sync, to_create, to_delete, |_| std::future::ready(Ok(()))).await
     }
 
     /// Like [`PodControl::execute`], but creates a pod only after `prepare` has succeeded for it.
     pub(crate) async fn execute_with<F: Future<Output = Result<(), RequestError>>>(
         &self,
-        round: &Round<W>,
+        sync: &SyncState<W>,
         mut to_create: Vec<Pod>,
         mut to_delete: Vec<Arc<Pod>>,
         prepare: impl Fn(&Pod) -> F,
     ) -> Result<(), RequestError> {
-        to_create.retain(|pod| !round.is_backing_off(&W::slot(pod)));
-        to_delete.retain(|pod| !(pods::is_terminal(pod) && round.is_backing_off(&W::slot(pod))));
+        to_create.retain(|pod| !sync.is_backing_off(&W::backoff_key(pod)));
+        to_delete.retain(|pod| !(pods::is_terminal(pod) && sync.is_backing_off(&W::backoff_key(pod))));
         if to_create.is_empty() && to_delete.is_empty() {
             return Ok(());
         }
-        self.expectations.expect(&round.key, to_create.len(), &to_delete, &self.pods);
+        self.expectations.expect(&sync.key, to_create.len(), &to_delete, &self.pods);
         let now = self.clock.instant();
-        self.with_backoff(&round.key, |backoff| to_create.iter().for_each(|pod| backoff.creating(W::slot(pod), now)));
+        self.with_backoff(&sync.key, |backoff| to_create.iter().for_each(|pod| backoff.creating(W::backoff_key(pod), now)));
         let mut errors: Vec<RequestError> = Vec::new();
         for batch in slow_start(to_create.len()) {
-            // Whatever refused one pod, such as a quota, would refuse the rest. A name that is taken concerns only its own pod.
+            // Whatever rejected one pod, such as a quota, would reject the rest. AlreadyExists concerns only that one pod.
             if errors.iter().any(|error| !error.is_already_exists()) {
-                batch.for_each(|_| self.expectations.created(&round.key));
+                batch.for_each(|_| self.expectations.creation_observed(&sync.key));
                 continue;
             }
-            let requests: Vec<_> = to_create[batch].iter().map(|pod| self.create(round, pod, prepare(pod))).collect();
+            let requests: Vec<_> = to_create[batch].iter().map(|pod| self.create(sync, pod, prepare(pod))).collect();
             errors.extend(join_all(requests).await.into_iter().filter_map(Result::err));
         }
-        let requests: Vec<_> = to_delete.iter().map(|pod| self.delete(round, pod)).collect();
+        let requests: Vec<_> = to_delete.iter().map(|pod| self.delete(sync, pod)).collect();
         errors.extend(join_all(requests).await.into_iter().filter_map(Result::err));
         errors.into_iter().rfind(|error| !error.is_namespace_terminating()).map_or(Ok(()), Err)
     }
 
     async fn create(
         &self,
-        round: &Round<W>,
+        sync: &SyncState<W>,
         pod: &Pod,
         prepare: impl Future<Output = Result<(), RequestError>>,
     ) -> Result<(), RequestError> {
@@ -257,27 +269,30 @@ impl<W: Workload> PodControl<W> {
         }
         .await;
         match &created {
-            Ok(created) => self.report(round, Action::Create, created, None),
+            Ok(created) => self.report(sync, Action::Create, created, None),
             Err(error) => {
-                self.expectations.created(&round.key);
+                self.expectations.creation_observed(&sync.key);
                 if !error.is_namespace_terminating() && !error.is_already_exists() {
-                    self.report(round, Action::Create, pod, Some(error));
+                    self.report(sync, Action::Create, pod, Some(error));
                 }
             }
         }
         created.map(drop)
     }
 
-    async fn delete(&self, round: &Round<W>, pod: &Pod) -> Result<(), RequestError> {
-        let deleted = self.objects.delete::<Pod>(round.key.namespace(), pods::name(pod), &Deletion::of_uid(pods::uid(pod))).await;
-        self.report(round, Action::Delete, pod, deleted.as_ref().err());
-        deleted.inspect_err(|_| self.expectations.deleted(&round.key, pods::uid(pod)))
+    async fn delete(&self, sync: &SyncState<W>, pod: &Pod) -> Result<(), RequestError> {
+        let deleted = self.objects.delete::<Pod>(sync.key.namespace(), pods::name(pod), &Deletion::of_uid(pods::uid(pod))).await;
+        // A conflict means that the UID precondition failed: the pod is already gone, and another has its name.
+        if !deleted.as_ref().is_err_and(RequestError::is_conflict) {
+            self.report(sync, Action::Delete, pod, deleted.as_ref().err());
+        }
+        deleted.inspect_err(|_| self.expectations.deletion_observed(&sync.key, pods::uid(pod)))
     }
 
-    fn report(&self, round: &Round<W>, action: Action, pod: &Pod, error: Option<&RequestError>) {
+    fn report(&self, sync: &SyncState<W>, action: Action, pod: &Pod, error: Option<&RequestError>) {
         let (kind, outcome) = if error.is_some() { (EventKind::Warning, "Failed") } else { (EventKind::Normal, "Successful") };
-        let message = round.owner.event_message(action, pods::name(pod), error.map(RequestError::message).as_deref());
-        self.recorder.event(round.owner.as_ref(), kind, &format!("{outcome}{action:?}"), message);
+        let message = sync.owner.event_message(action, pods::name(pod), error.map(RequestError::message).as_deref());
+        self.recorder.event(sync.owner.as_ref(), kind, &format!("{outcome}{action}"), message);
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a controller asks of a pod: whether it counts, whether it is ready and since when.
+//! Accessors, predicates and index functions for pods.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,22 +13,22 @@ pub(crate) fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending")
 }
 
-/// Whether all containers have ended for good.
+/// Whether the pod's phase is Succeeded or Failed.
 pub(crate) fn is_terminal(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
-/// Whether the pod is on its way out.
+/// Whether the pod has a deletion timestamp.
 pub(crate) fn is_deleting(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
-/// Whether the pod counts as a replica: neither ended nor on its way out.
+/// Whether the pod counts as a replica: it is neither terminal nor being deleted.
 pub(crate) fn is_active(pod: &Pod) -> bool {
     !is_terminal(pod) && !is_deleting(pod)
 }
 
-/// Whether the pod is being deleted but still there, and has not ended.
+/// Whether the pod is being deleted and is not terminal yet.
 pub(crate) fn is_terminating(pod: &Pod) -> bool {
     !is_terminal(pod) && is_deleting(pod)
 }
@@ -71,7 +71,7 @@ pub(crate) fn next_available(pods: &[Arc<Pod>], min_ready_seconds: i32, now: Tim
     Duration::try_from(soonest.duration_since(now)).ok()
 }
 
-/// How many times containers of the pod have been restarted, the most of any.
+/// The highest restart count among the pod's containers.
 pub(crate) fn restarts(pod: &Pod) -> i32 {
     let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_deref()).unwrap_or_default();
     statuses.iter().map(|status| status.restart_count).max().unwrap_or(0)

@@ -1,17 +1,17 @@
-//! Pods from templates, and the short hash that tells templates apart.
+//! Creates pods from templates, and hashes templates.
 
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
-/// Longest prefix that leaves room for a generated suffix in a pod's name.
-const PREFIX_CHARACTERS: usize = 253 - 10;
+/// Maximum length of a pod's name prefix, which must also fit the generated suffix.
+const MAX_PREFIX_BYTES: usize = 253 - 10;
 /// Letters and digits that cannot spell a word by accident, as generated names use them.
-const SAFE: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
+const SAFE_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 
-/// The pod that `template` describes, with a generated name after `owner`.
+/// The pod that `template` describes, with the owner's name as its `generateName`.
 pub(crate) fn pod_from(template: &PodTemplateSpec, namespace: &str, owner: OwnerReference) -> Pod {
     let mut prefix = owner.name.clone();
-    prefix.truncate(PREFIX_CHARACTERS);
+    prefix.truncate(MAX_PREFIX_BYTES);
     let mut pod = Pod { spec: template.spec.clone(), ..Pod::default() };
     if let Some(meta) = &template.metadata {
         pod.metadata.labels = meta.labels.clone();
@@ -27,7 +27,7 @@ pub(crate) fn pod_from(template: &PodTemplateSpec, namespace: &str, owner: Owner
 /// A short hash of a template, for names and labels. `collisions` changes it when two templates share one.
 pub(crate) fn hash(template: &PodTemplateSpec, collisions: Option<i32>) -> String {
     let mut state = Fnv32::default();
-    // A template that came through the API can always be written again.
+    // Serializing a template that was decoded from the API cannot fail.
     let text = serde_json::to_vec(template).unwrap_or_default();
     state.write(&text);
     if let Some(collisions) = collisions {
@@ -36,9 +36,9 @@ pub(crate) fn hash(template: &PodTemplateSpec, collisions: Option<i32>) -> Strin
     safe_encode(&state.0.to_string())
 }
 
-/// Replaces each character by one that cannot help to form a word.
+/// Maps each byte to a character of [`SAFE_ALPHABET`].
 pub(crate) fn safe_encode(text: &str) -> String {
-    text.bytes().map(|byte| char::from(SAFE[usize::from(byte) % SAFE.len()])).collect()
+    text.bytes().map(|byte| char::from(SAFE_ALPHABET[usize::from(byte) % SAFE_ALPHABET.len()])).collect()
 }
 
 /// FNV-1a, 32 bits.
@@ -51,7 +51,7 @@ impl Default for Fnv32 {
 }
 
 impl Fnv32 {
-    /// Takes in more bytes.
+    /// Adds bytes to the hash.
     pub(crate) fn write(&mut self, bytes: &[u8]) {
         for byte in bytes {
             self.0 ^= u32::from(*byte);
@@ -69,7 +69,7 @@ mod tests {
         let template = PodTemplateSpec::default();
         assert_eq!(hash(&template, None), hash(&template.clone(), None));
         assert_ne!(hash(&template, None), hash(&template, Some(1)));
-        assert!(hash(&template, None).bytes().all(|byte| SAFE.contains(&byte)));
+        assert!(hash(&template, None).bytes().all(|byte| SAFE_ALPHABET.contains(&byte)));
     }
 
     #[test]

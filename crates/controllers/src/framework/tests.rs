@@ -10,6 +10,7 @@ use serde_json::json;
 use tricorn_client::{Key, Next};
 
 use super::harness::Harness;
+use super::log_capture::WarningLog;
 use super::{Builder, Context, Manager};
 use crate::Config;
 
@@ -33,9 +34,35 @@ async fn a_controller_that_panics_is_restarted_without_its_old_handlers() {
 
     h.advance(Duration::from_secs(1)).await;
     h.create::<Secret>(json!({"metadata": {"name": "a"}})).await;
-    h.settle().await;
+    h.wait_idle().await;
 
     assert_eq!((runs.load(SeqCst), changes.load(SeqCst)), (2, 1));
+}
+
+#[tokio::test]
+async fn a_missing_object_is_a_warning_only_if_the_failure_persists() {
+    for (failures, expected_warnings) in [(2, 0), (9, 1)] {
+        let (log, calls) = (WarningLog::capture(), Arc::new(AtomicUsize::new(0)));
+        let counted = calls.clone();
+        let run = move |context: Context| {
+            let builder = Builder::<Key>::new(&context, "test");
+            builder.queue().add(Key::new("default", "missing"));
+            let state = Arc::new((context.objects(), counted.clone()));
+            builder.reconcile(state, move |state, key| async move {
+                if state.1.fetch_add(1, SeqCst) < failures {
+                    state.0.merge::<ConfigMap>(key.namespace(), &key.name, json!({})).await?;
+                }
+                Ok(Next::Done)
+            })
+        };
+        let h = Harness::with_controllers(Config::default(), move |manager| manager.add("generic-garbage-collector", run.clone())).await;
+
+        while calls.load(SeqCst) <= failures {
+            h.advance(Duration::from_secs(1)).await;
+        }
+
+        assert_eq!(log.take().matches("default/missing").count().min(1), expected_warnings, "{failures} failures");
+    }
 }
 
 #[tokio::test]
@@ -82,7 +109,7 @@ async fn updating_a_cached_object_keeps_its_managed_fields() {
 }
 
 #[tokio::test]
-async fn a_metadata_informer_is_shared_while_somebody_holds_it() {
+async fn a_metadata_informer_is_shared_until_its_last_handle_is_dropped() {
     let h = Harness::start(&[]).await;
     let informers = tricorn_client::Informers::new(h.client.clone(), tokio_util::sync::CancellationToken::new());
     let resource = kube::core::ApiResource::erase::<Secret>(&());

@@ -21,8 +21,8 @@ pub(super) struct ServedResource {
 
 impl ServedResource {
     /// Whether all of `verbs` are offered.
-    pub(super) fn offers(&self, verbs: &[&str]) -> bool {
-        verbs.iter().all(|verb| self.verbs.iter().any(|offered| offered == verb))
+    pub(super) fn supports(&self, verbs: &[&str]) -> bool {
+        verbs.iter().all(|verb| self.verbs.iter().any(|supported| supported == verb))
     }
 
     /// "pods", or "deployments.apps".
@@ -54,7 +54,7 @@ pub(super) async fn resources(client: &Client) -> Result<(Vec<ServedResource>, b
                 all.extend(new.filter_map(|resource| served(&group, &version, resource)));
             }
             Err(error) => {
-                debug!(group, version, %error, "an API group could not be discovered");
+                debug!(group, version, %error, "failed to discover an API group");
                 complete = false;
             }
         }

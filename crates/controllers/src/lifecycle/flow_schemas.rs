@@ -8,7 +8,7 @@ use kube::ResourceExt;
 use serde_json::json;
 use tricorn_client::{Clock, Informer, Key, Next, Objects, RequestError};
 
-use crate::framework::{Builder, Context, Failure};
+use crate::framework::{Builder, Context, ControllerError};
 
 const CONDITION: &str = "Dangling";
 /// Upstream's field manager for this condition.
@@ -22,7 +22,7 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "flow_schema");
     let objects = Objects::new(context.client.clone(), FIELD_MANAGER);
     let this = Controller { schemas: builder.watches(), levels: builder.reads(), objects, clock: context.clock.clone() };

@@ -1,4 +1,4 @@
-//! Deletes the content of terminating namespaces, and then removes their finalizer.
+//! The namespace controller: deletes the content of terminating namespaces, and then removes their finalizer.
 
 mod plan;
 
@@ -13,8 +13,8 @@ use tricorn_client::{Clock, Informer, Key, Next, Objects, RequestError};
 
 use self::plan::{Progress, Remaining};
 use super::dynamic::DynamicApi;
-use super::garbage::{FOREGROUND, ORPHAN, has_finalizer};
-use crate::framework::{Builder, Context, Failure, parallelize};
+use super::garbage_collector::{FOREGROUND, ORPHAN, has_finalizer};
+use crate::framework::{Builder, Context, ControllerError, parallelize};
 use crate::lifecycle::discovery::{self, ServedResource};
 
 const WORKERS: usize = 10;
@@ -30,7 +30,7 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "namespace").workers(WORKERS);
     let this = Controller { namespaces: builder.watches(), objects: context.objects(), clock: context.clock.clone() };
     builder.reconcile(Arc::new(this), Controller::reconcile).await
@@ -65,7 +65,7 @@ impl Controller {
 
     async fn delete_content(&self, namespace: &Namespace) -> Result<Progress, RequestError> {
         let (mut resources, is_discovered) = discovery::resources(self.objects.client()).await?;
-        resources.retain(|found| found.namespaced && found.offers(&["delete", "list"]));
+        resources.retain(|found| found.namespaced && found.supports(&["delete", "list"]));
         let (pods, others): (Vec<ServedResource>, Vec<ServedResource>) = resources.into_iter().partition(|found| found.label() == "pods");
         let mut progress = Progress { is_discovered, remaining: Vec::new(), failures: Vec::new() };
         // Pods go first, so that they keep their Secrets and NetworkPolicies while they terminate.
@@ -85,8 +85,8 @@ impl Controller {
 
     /// Deletes all objects of one resource, and returns those that are still there.
     ///
-    /// A new namespace may take this one's name at any time, if somebody else removes its finalizer. So objects are deleted by UID, and
-    /// only if the terminating namespace was still there after they were listed.
+    /// If another client removes the finalizer, a new namespace can take this one's name at any time. So objects are deleted by UID, and
+    /// only if the terminating namespace still existed after they were listed.
     async fn delete_all(&self, namespace: &Namespace, resource: &ServedResource) -> Result<Option<Remaining>, RequestError> {
         let name = namespace.name_any();
         let api = &DynamicApi::new(self.objects.client(), resource, &name);

@@ -1,4 +1,4 @@
-//! Deletes the pods that no kubelet will: those of a node that is gone or out of service, and those deleted before they were scheduled.
+//! The pod garbage collector: force-deletes pods whose node is gone or out of service, and terminating pods that were never scheduled.
 //! It also limits the number of terminated pods.
 //!
 //! A forced deletion lets a StatefulSet start a second pod with the same identity, so a node is read from the API server first.
@@ -16,7 +16,7 @@ use serde_json::json;
 use tokio::time::Instant;
 use tricorn_client::{Change, Clock, Deletion, Index, Informer, Key, Next, Objects, Queue, RequestError};
 
-use crate::framework::{Builder, Context, Failure, parallelize, pods};
+use crate::framework::{Builder, Context, ControllerError, parallelize, pods};
 
 /// How long a node must be missing before its pods are deleted. It may only be registering again.
 const QUARANTINE: Duration = Duration::from_secs(40);
@@ -28,7 +28,7 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 const TERMINATED: &str = "terminated";
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Work {
+enum WorkItem {
     /// Check whether this node is missing or out of service.
     Node(String),
     /// Check whether this pod was deleted before it was scheduled.
@@ -37,7 +37,7 @@ enum Work {
     Terminated,
 }
 
-impl fmt::Display for Work {
+impl fmt::Display for WorkItem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Node(name) => write!(f, "pods of node {name}"),
@@ -59,8 +59,8 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
-    let mut builder = Builder::<Work>::new(&context, "podgc");
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
+    let mut builder = Builder::<WorkItem>::new(&context, "podgc");
     let this = Arc::new(Controller {
         nodes: builder.reads(),
         pods_by_node: builder.index(pods::by_node),
@@ -75,7 +75,7 @@ pub(super) async fn run(context: Context) -> Result<(), Failure> {
         let node = change.latest();
         own.missing_since.lock().remove(&node.name_any());
         if matches!(change, Change::Deleted(_)) || is_out_of_service(node) {
-            queue.add(Work::Node(node.name_any()));
+            queue.add(WorkItem::Node(node.name_any()));
         }
     });
     let own = this.clone();
@@ -94,30 +94,30 @@ fn is_deleted_unscheduled(pod: &Pod) -> bool {
 }
 
 impl Controller {
-    fn pod_changed(&self, change: &Change<Pod>, queue: &Queue<Work>) {
+    fn pod_changed(&self, change: &Change<Pod>, queue: &Queue<WorkItem>) {
         let (Change::Added(pod) | Change::Updated { new: pod, .. }) = change else { return };
         if let Some(name) = pods::node(pod)
             && self.nodes.named(name).is_none_or(|node| pods::is_deleting(pod) && is_out_of_service(&node))
         {
-            queue.add(Work::Node(name.to_owned()));
+            queue.add(WorkItem::Node(name.to_owned()));
         }
         if is_deleted_unscheduled(pod) {
-            queue.add(Work::Unscheduled(Key::of(pod.as_ref())));
+            queue.add(WorkItem::Unscheduled(Key::of(pod.as_ref())));
         }
         if self.terminated_max > 0 && pods::is_terminal(pod) {
-            queue.add_after(Work::Terminated, BATCH_DELAY);
+            queue.add_after(WorkItem::Terminated, BATCH_DELAY);
         }
     }
 
-    async fn reconcile(self: Arc<Self>, work: Work) -> Result<Next, RequestError> {
+    async fn reconcile(self: Arc<Self>, work: WorkItem) -> Result<Next, RequestError> {
         match work {
-            Work::Node(name) => self.reconcile_node(name).await,
-            Work::Unscheduled(key) => {
+            WorkItem::Node(name) => self.reconcile_node(name).await,
+            WorkItem::Unscheduled(key) => {
                 let pod = self.pods_by_node.informer().get(&key).filter(|pod| is_deleted_unscheduled(pod));
                 self.delete_all(Vec::from_iter(pod), None).await
             }
-            Work::Terminated if self.terminated.count(TERMINATED) <= self.terminated_max => Ok(Next::Done),
-            Work::Terminated => {
+            WorkItem::Terminated if self.terminated.count(TERMINATED) <= self.terminated_max => Ok(Next::Done),
+            WorkItem::Terminated => {
                 let mut oldest = self.terminated.get(TERMINATED);
                 oldest.sort_by_key(|pod| pod.creation_timestamp());
                 oldest.truncate(oldest.len().saturating_sub(self.terminated_max));
@@ -149,7 +149,7 @@ impl Controller {
         if self.objects.get::<Node>(None, &name).await?.is_none() {
             self.delete_all(pods, Some("PodGC: node no longer exists")).await?;
         }
-        // The next look finds no pods, and forgets the node.
+        // The next sync finds no pods, and forgets the node.
         Ok(Next::After(QUARANTINE))
     }
 
@@ -176,7 +176,7 @@ impl Controller {
                     "lastTransitionTime": Time(self.clock.now()),
                 }]);
             }
-            // With the version: a pod that has succeeded since it was cached must not be turned into a failure.
+            // The patch is conditional, so that a pod that has succeeded since it was cached is not marked as failed.
             let metadata = json!({"resourceVersion": pod.metadata.resource_version});
             self.objects.strategic_status::<Pod>(namespace, name, json!({"metadata": metadata, "status": status})).await?;
         }

@@ -1,4 +1,5 @@
-//! Keeps `status.used` of each ResourceQuota right. Admission adds what is created; this controller takes off what is deleted.
+//! The ResourceQuota controller: recomputes `status.used`. Admission charges for new objects, and this controller releases the usage of
+//! deleted ones.
 
 mod counter;
 mod plan;
@@ -15,12 +16,12 @@ use tricorn_meta::Timestamp;
 
 use self::counter::ObjectCounter;
 use self::plan::Inventory;
-use crate::framework::{Builder, Context, Failure, pods};
+use crate::framework::{Builder, Context, ControllerError, pods};
 
-/// Delay between a change and the recount, so that many changes cost one.
+/// Delay between a change and the recount, so that many changes share one recount.
 const BATCH_DELAY: Duration = Duration::from_millis(200);
-/// Each quota is recounted at least this often. A server of an older version may charge for an object that is never stored, which no
-/// watch reports.
+/// Each quota is recounted at least this often. During a rolling upgrade, an older server may charge for an object that is never stored,
+/// which no watch reports.
 const RESYNC_SECONDS: u64 = 300;
 /// Delay before a resource that is not served is looked for again.
 const UNKNOWN_RETRY_SECONDS: u64 = 30;
@@ -36,11 +37,11 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "resource_quota");
     let quotas = builder.reads::<ResourceQuota>();
     builder.on_change(&quotas, |change, queue| {
-        // What admission charges changes only the status, and needs no recount.
+        // A charge by admission changes only the status, and needs no recount.
         if change.old().is_none_or(|old| old.spec != change.latest().spec) {
             queue.add(Key::of(change.latest().as_ref()));
         }
@@ -63,7 +64,7 @@ pub(super) async fn run(context: Context) -> Result<(), Failure> {
 fn watch_usage<K: Kind>(builder: &mut Builder, quotas: &Informer<ResourceQuota>, changes_usage: fn(&K, &K) -> bool) -> Informer<K> {
     let (informer, quotas) = (builder.reads::<K>(), quotas.clone());
     builder.on_change(&informer, move |change, queue| {
-        // Most namespaces have no quota, which is cheaper to find out.
+        // Most namespaces have no quota, and that check is cheaper than comparing the objects.
         let quotas = quotas.in_namespace(change.latest().meta().namespace.as_deref().unwrap_or_default());
         if !quotas.is_empty() && !matches!(change, Change::Updated { old, new } if !changes_usage(old, new)) {
             enqueue(queue, &quotas);

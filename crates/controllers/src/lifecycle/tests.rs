@@ -3,14 +3,18 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Pod, ResourceQuota, ServiceAccount};
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{ConfigMap, Event, Namespace, Node, Pod, ResourceQuota, Service, ServiceAccount};
 use k8s_openapi::api::flowcontrol::v1::{FlowSchema, PriorityLevelConfiguration};
 use kube::ResourceExt;
 use serde_json::{Value, json};
 use tricorn_client::Deletion;
 
 use crate::Config;
+use crate::apps::testing::workload;
 use crate::framework::harness::Harness;
+use crate::framework::log_capture::WarningLog;
 use crate::framework::pods;
 
 const HOLD: &str = "example.com/hold";
@@ -38,12 +42,51 @@ async fn a_namespace_is_emptied_pods_first_and_then_removed() {
     assert!(h.get::<ConfigMap>("app/settings").await.is_none() && h.get::<ConfigMap>("settings").await.is_some());
 }
 
+/// Creates a namespace with a quota, and with a Service, a Deployment and a Job for each of `apps`.
+async fn populate_namespace(h: &Harness, namespace: &str, apps: &[&str]) {
+    h.create::<Namespace>(json!({"metadata": {"name": namespace}})).await;
+    let hard = json!({"pods": "100", "services": "100", "count/jobs.batch": "100"});
+    h.create::<ResourceQuota>(json!({"metadata": {"name": "q", "namespace": namespace}, "spec": {"hard": hard}})).await;
+    h.wait_for::<ResourceQuota>(&format!("{namespace}/q"), |quota| json!(quota.status)["used"]["pods"] == "0").await;
+    h.wait_for::<ServiceAccount>(&format!("{namespace}/default"), |_| true).await;
+    for app in apps {
+        let (metadata, labels) = (json!({"name": app, "namespace": namespace}), json!({"app": app}));
+        h.create::<Service>(json!({"metadata": metadata, "spec": {"selector": labels, "ports": [{"port": 80}]}})).await;
+        let mut spec = workload(json!({"replicas": 2, "selector": {"matchLabels": labels}}))["spec"].take();
+        spec["template"]["metadata"]["labels"] = labels;
+        h.create::<Deployment>(json!({"metadata": metadata, "spec": spec})).await;
+        let template = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}});
+        h.create::<Job>(json!({"metadata": metadata, "spec": {"template": template}})).await;
+    }
+    h.wait_list::<Pod>(|all| all.len() == 3 * apps.len()).await;
+    h.wait_idle().await;
+}
+
+#[tokio::test]
+async fn deleting_a_namespace_with_workloads_causes_no_warning() {
+    let log = WarningLog::capture();
+    let h = Harness::with_controllers(Config::default(), crate::register).await;
+    populate_namespace(&h, "app", &["a", "b", "c"]).await;
+    log.take();
+
+    h.delete::<Namespace>("app").await;
+    h.until("the namespace is gone", async || {
+        let warnings = Vec::from_iter(h.list::<Event>().await.into_iter().filter(|event| event.type_.as_deref() == Some("Warning")));
+        assert_eq!(warnings, []);
+        h.get::<Namespace>("app").await.is_none().then_some(())
+    })
+    .await;
+    h.wait_idle().await;
+
+    assert_eq!(log.take(), "");
+}
+
 #[tokio::test]
 async fn pods_of_a_missing_node_are_failed_and_deleted_after_a_quarantine() {
     let h = Harness::start(&["pod-garbage-collector"]).await;
     pod(&h, json!({"name": "lost", "finalizers": [HOLD]}), Some("gone")).await;
     pod(&h, json!({"name": "kept"}), Some("late")).await;
-    h.settle().await;
+    h.wait_idle().await;
     assert!(!pods::is_deleting(&h.get("lost").await.unwrap()));
 
     h.create::<Node>(json!({"metadata": {"name": "late"}})).await;
@@ -65,7 +108,7 @@ async fn terminating_pods_that_no_kubelet_will_finish_are_finished() {
         h.objects.delete::<Pod>(Some("default"), name, &Deletion::default()).await.unwrap();
     }
     h.wait_for::<Pod>("unscheduled", |pod| pods::phase(pod) == "Failed").await;
-    h.settle().await;
+    h.wait_idle().await;
     assert!(h.get::<Pod>("stuck").await.is_some());
 
     h.patch::<Node>("w1", json!({"spec": {"taints": [{"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"}]}})).await;

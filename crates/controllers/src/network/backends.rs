@@ -44,7 +44,7 @@ impl Backend {
     }
 }
 
-/// The labels by which a Service selects pods; `None` if somebody else supplies its endpoints, or it has none.
+/// The labels by which a Service selects pods; `None` for an ExternalName Service or one without a selector.
 pub(super) fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
     let spec = service.spec.as_ref().filter(|spec| spec.type_.as_deref() != Some("ExternalName"))?;
     spec.selector.as_ref().filter(|selector| !selector.is_empty())
@@ -66,7 +66,7 @@ pub(super) fn inherited_labels(service: &Service) -> BTreeMap<String, String> {
 pub(super) struct Backends(Index<Pod>);
 
 impl Backends {
-    /// Also queues each Service whose backends change.
+    /// Indexes pods by label, and makes `builder` queue each Service whose backends change.
     pub(super) fn watch(builder: &mut Builder) -> Self {
         let pods = builder.index(pods::by_label);
         // A Service is indexed under one label of its selector, in the form of `pods::by_label`. Every pod that it selects has that label.
@@ -89,7 +89,7 @@ impl Backends {
         Self(pods)
     }
 
-    /// Ordered by the pod's name.
+    /// The backends of a Service, ordered by pod name.
     pub(super) fn of(&self, service: &Service) -> Vec<Backend> {
         let namespace = service.namespace().unwrap_or_default();
         selector(service).map_or_default(|selector| backends(service, pods::selected(&self.0, &namespace, selector)))

@@ -1,4 +1,4 @@
-//! Writes the EndpointSlices of each Service with a selector.
+//! The EndpointSlice controller: writes the EndpointSlices of each Service with a selector.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use tricorn_client::{Informer, Key, Next, RequestError};
 
 use super::backends::{Backend, Backends, inherited_labels, selector};
 use super::slices::{Desired, SliceWriter};
-use crate::framework::{Builder, Context, Failure, pods};
+use crate::framework::{Builder, Context, ControllerError, pods};
 
 const WORKERS: usize = 8;
 const MANAGER: &str = "endpointslice-controller.k8s.io";
@@ -24,7 +24,7 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "endpoint_slice").workers(WORKERS);
     let this = Controller {
         services: builder.watches(),
@@ -42,7 +42,7 @@ impl Controller {
             self.writer.forget(&key);
             return Ok(Next::Done);
         };
-        // A Service that lost its selector loses these slices, which would otherwise go stale beside the mirrored ones.
+        // A Service whose selector was removed loses these slices, which would otherwise go stale next to the mirrored ones.
         let mut desired = Desired::default();
         if selector(&service).is_some() {
             desired = Desired::new(service.as_ref(), MANAGER, inherited_labels(&service), MAX_ENDPOINTS_PER_SLICE);

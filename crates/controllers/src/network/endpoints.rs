@@ -8,11 +8,11 @@ use kube::ResourceExt;
 use tricorn_client::{Deletion, Informer, Key, Next, Objects, RequestError};
 
 use super::backends::{Backend, Backends, Port, inherited_labels, is_headless, selector};
-use crate::framework::{Builder, Context, Failure, pods};
+use crate::framework::{Builder, Context, ControllerError, pods};
 
 const MAX_ADDRESSES: usize = 1000;
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
-/// The annotation on an object that lacks some addresses.
+/// The annotation on Endpoints that were truncated to [`MAX_ADDRESSES`].
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 
 struct Controller {
@@ -23,7 +23,7 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "endpoint");
     let backends = Backends::watch(&mut builder);
     let this = Controller { services: builder.watches(), endpoints: builder.watches(), backends, objects: context.objects() };
@@ -61,7 +61,7 @@ impl Controller {
 /// `endpoints` with the subsets, labels and annotations that the Service calls for.
 fn desired(mut endpoints: Endpoints, service: &Service, mut backends: Vec<Backend>) -> Endpoints {
     backends.retain(|backend| (backend.ready || !pods::is_deleting(&backend.pod)) && (!backend.ports.is_empty() || is_headless(service)));
-    // Ready addresses are the last to be cut off.
+    // Truncation drops unready addresses first.
     backends.sort_by_key(|backend| !backend.ready);
     let mut subsets: BTreeMap<&[Port], EndpointSubset> = BTreeMap::new();
     for backend in backends.iter().take(MAX_ADDRESSES) {

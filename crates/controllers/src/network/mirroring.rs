@@ -11,10 +11,10 @@ use tricorn_client::{EventKind, Informer, Key, Next, Recorder, RequestError};
 
 use super::backends::Port;
 use super::slices::{Desired, SliceWriter};
-use crate::framework::{Builder, Context, Failure};
+use crate::framework::{Builder, Context, ControllerError};
 
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
-/// The most that one slice can hold.
+/// The API's limit of endpoints in one slice.
 const MAX_ADDRESSES_PER_SUBSET: usize = 1000;
 const SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// The annotation on Endpoints that serve as a lock for leader election.
@@ -30,7 +30,7 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "endpoint_slice_mirroring");
     let this = Controller {
         services: builder.watches(),

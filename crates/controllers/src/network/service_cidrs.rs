@@ -12,7 +12,7 @@ use serde_json::json;
 use tricorn_client::{Clock, Informer, Key, Next, Objects, RequestError};
 use tricorn_meta::ServiceAddresses;
 
-use crate::framework::{Builder, Context, Failure};
+use crate::framework::{Builder, Context, ControllerError};
 
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 /// Selects the addresses that the API server has allocated to Services.
@@ -33,8 +33,8 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
-    // One worker: of two deleted ranges with the same addresses, only one may go.
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
+    // One worker, so that two deleted ranges with the same addresses are not both released.
     let mut builder = Builder::new(&context, "service_cidrs").workers(1);
     let this = Controller { ranges: builder.watches(), objects: context.objects(), clock: context.clock.clone() };
     builder.reconcile(Arc::new(this), Controller::reconcile).await

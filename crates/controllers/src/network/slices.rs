@@ -1,4 +1,4 @@
-//! Writes EndpointSlices for the two controllers that manage some.
+//! Writes EndpointSlices for the EndpointSlice controller and the mirroring controller.
 
 mod plan;
 
@@ -13,7 +13,7 @@ use self::plan::{MANAGED_BY, SERVICE_NAME};
 use crate::framework::expectations::Expectations;
 use crate::framework::{Builder, Context};
 
-/// Keeps the slices that carry one manager's label as that manager wants them.
+/// Reconciles the slices whose `managed-by` label names one controller.
 pub(super) struct SliceWriter {
     manager: &'static str,
     /// By `manager/namespace/service`.
@@ -32,7 +32,7 @@ fn by_service(slice: &EndpointSlice) -> Vec<String> {
 }
 
 impl SliceWriter {
-    /// Also queues the Service of each of `manager`'s slices that changes.
+    /// Indexes slices by Service, and makes `builder` queue the Service of each of `manager`'s slices that changes.
     pub(super) fn watch(builder: &mut Builder, context: &Context, manager: &'static str) -> Arc<Self> {
         let slices = builder.index(by_service);
         let this = Arc::new(Self { manager, slices, expectations: Expectations::default(), objects: context.objects() });
@@ -40,7 +40,7 @@ impl SliceWriter {
         builder.on_change(this.slices.informer(), move |change, queue| {
             let managed = |slice: &EndpointSlice| service_of(slice).filter(|(of, _)| *of == manager).map(|(_, service)| service);
             if let Some(service) = managed(change.latest()) {
-                own.expectations.saw(&service, change);
+                own.expectations.observe(&service, change);
                 queue.add(service);
             }
             if let Some(former) = change.old().and_then(|old| managed(old)) {
@@ -50,14 +50,14 @@ impl SliceWriter {
         this
     }
 
-    /// Drops what is remembered about a Service that is gone.
+    /// Drops the expectations of a Service.
     pub(super) fn forget(&self, service: &Key) {
         self.expectations.forget(service);
     }
 
     /// Creates, updates and deletes the slices of a Service. Deletions come last, so that no endpoint is missing in between.
     pub(super) async fn write(&self, service: &Key, desired: Desired) -> Result<Next, RequestError> {
-        if let Some(left) = self.expectations.left(service) {
+        if let Some(left) = self.expectations.time_until_expiry(service) {
             return Ok(Next::After(left));
         }
         self.forget(service);
@@ -68,7 +68,7 @@ impl SliceWriter {
         let mut failure = None;
         for slice in &plan.create {
             if let Err(error) = self.objects.create(slice).await {
-                self.expectations.created(service);
+                self.expectations.creation_observed(service);
                 failure = Some(error).filter(|error| !error.is_namespace_terminating()).or(failure);
             }
         }
@@ -79,10 +79,10 @@ impl SliceWriter {
             let uid = slice.uid().unwrap_or_default();
             if let Err(error) = self.objects.delete::<EndpointSlice>(service.namespace(), &slice.name_any(), &Deletion::of_uid(&uid)).await
             {
-                self.expectations.deleted(service, &uid);
+                self.expectations.deletion_observed(service, &uid);
                 failure = Some(error);
             }
         }
-        failure.map_or_else(|| Ok(self.expectations.left(service).map_or(Next::Done, Next::After)), Err)
+        failure.map_or_else(|| Ok(self.expectations.time_until_expiry(service).map_or(Next::Done, Next::After)), Err)
     }
 }

@@ -27,7 +27,7 @@ async fn add_pod(h: &Harness, name: &str, ip: &str, port: i32, ready: bool) {
 
 /// The slices of the Service `web`, once the controllers are idle.
 async fn slices(h: &Harness) -> Vec<EndpointSlice> {
-    h.settle().await;
+    h.wait_idle().await;
     let mut slices = h.list::<EndpointSlice>().await;
     slices.retain(|slice| slice.labels()["kubernetes.io/service-name"] == "web");
     slices
@@ -84,7 +84,7 @@ async fn endpoints_and_slices_follow_the_selected_pods() {
 async fn a_headless_service_publishes_what_dns_needs() {
     let h = Harness::start(&CONTROLLERS).await;
     h.create::<Node>(json!({"metadata": {"name": "w1", "labels": {"topology.kubernetes.io/zone": "z"}}})).await;
-    h.settle().await;
+    h.wait_idle().await;
     add_pod(&h, "web-0", "10.42.0.2", 8080, false).await;
     for name in ["web", "other"] {
         let spec = json!({"selector": {"app": "web"}, "clusterIP": "None", "publishNotReadyAddresses": true});

@@ -1,4 +1,4 @@
-//! Gives every node a pod CIDR.
+//! The node IPAM controller: allocates a pod CIDR to every node.
 
 mod allocator;
 
@@ -12,7 +12,7 @@ use serde_json::json;
 use tricorn_client::{Change, EventKind, Informer, Key, Next, Objects, Queue, Recorder, RequestError};
 
 use self::allocator::Allocator;
-use crate::framework::{Builder, Context, Failure};
+use crate::framework::{Builder, Context, ControllerError};
 
 /// How often a node tries again while the cluster CIDR is exhausted.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -25,8 +25,8 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
-    let allocator = Allocator::new(&context.config.cluster_cidr, context.config.node_cidr_bits).map_err(Failure::Config)?;
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
+    let allocator = Allocator::new(&context.config.cluster_cidr, context.config.node_cidr_bits).map_err(ControllerError::Config)?;
     let mut builder = Builder::new(&context, "cidrallocator_node");
     let this = Arc::new(Controller {
         nodes: builder.reads(),

@@ -1,4 +1,4 @@
-//! Marks nodes whose heartbeats have stopped, and keeps their taints in step with their conditions.
+//! The node lifecycle controller: marks nodes whose heartbeats have stopped as Unknown, and taints nodes by their conditions.
 //!
 //! The time since a heartbeat is measured on this server's clock, from when it saw the heartbeat, so clock skew does no harm.
 
@@ -19,7 +19,7 @@ use tricorn_client::{Change, Clock, EventKind, Index, Key, Next, Objects, Queue,
 
 use self::plan::{condition, desired_taints, eviction_interval, is_evicting, readiness, unknown_conditions};
 use super::taints;
-use crate::framework::{Builder, Context, Failure, parallelize, pods};
+use crate::framework::{Builder, Context, ControllerError, parallelize, pods};
 
 const WORKERS: usize = 8;
 /// The namespace in which kubelets renew their leases.
@@ -45,7 +45,7 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "node_lifecycle_controller").workers(WORKERS);
     let this = Arc::new(Controller {
         nodes: builder.index(|node: &Node| vec![if readiness(node) == "True" { READY } else { NOT_READY }.to_owned()]),
@@ -77,7 +77,7 @@ impl Controller {
             self.heartbeats.lock().insert(node.name_any(), self.clock.instant());
         }
         queue.add(Key::of(node.as_ref()));
-        // Evictions stop when the last ready node is lost, and resume with the first that is back.
+        // Evictions stop when the last ready node is lost, and resume when the first node is ready again.
         let is_transition = is_deleted || change.old().is_some_and(|old| readiness(old) != readiness(node));
         if is_transition && self.nodes.count(READY) <= 1 {
             self.nodes.get(NOT_READY).iter().for_each(|node| queue.add(Key::of(node.as_ref())));
@@ -96,16 +96,16 @@ impl Controller {
 
     async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
         let Some(mut node) = self.nodes.informer().get(&key).map(Arc::unwrap_or_clone) else { return Ok(Next::Done) };
-        let silence = self.heartbeats.lock().get(&key.name).map_or(Duration::ZERO, |seen| self.clock.instant() - *seen);
-        let is_silent = silence >= self.grace;
-        if is_silent && let Some(conditions) = unknown_conditions(&node, self.clock.now()) {
+        let since_heartbeat = self.heartbeats.lock().get(&key.name).map_or(Duration::ZERO, |seen| self.clock.instant() - *seen);
+        let is_grace_expired = since_heartbeat >= self.grace;
+        if is_grace_expired && let Some(conditions) = unknown_conditions(&node, self.clock.now()) {
             node.status.get_or_insert_default().conditions = Some(conditions);
-            node = self.objects.update_status(&node).await.inspect_err(|error| self.excuse_store_outage(error))?;
+            node = self.objects.update_status(&node).await.inspect_err(|error| self.reset_heartbeats_on_store_outage(error))?;
             self.recorder.event(&node, EventKind::Normal, "NodeNotReady", format!("Node {key} status is now: NodeNotReady"));
         }
         // A node whose heartbeats have resumed is about to post its status.
-        let is_lost = readiness(&node) == "False" || (readiness(&node) != "True" && is_silent);
-        let evict = (is_lost || is_evicting(&node)) && self.may_evict(&node);
+        let is_unhealthy = readiness(&node) == "False" || (readiness(&node) != "True" && is_grace_expired);
+        let evict = (is_unhealthy || is_evicting(&node)) && self.may_evict(&node);
         let desired = desired_taints(&node, evict, self.clock.now());
         if desired != taints(&node) {
             let patch = json!({"metadata": {"resourceVersion": node.metadata.resource_version}, "spec": {"taints": desired}});
@@ -117,13 +117,13 @@ impl Controller {
             let this = &self;
             parallelize::each(ready, |pod| async move { this.mark_not_ready(&pod).await }).await.into_iter().collect::<Result<(), _>>()?;
         }
-        let delay = if is_silent || (is_lost && !evict) { self.period } else { self.grace.saturating_sub(silence) };
+        let delay = if is_grace_expired || (is_unhealthy && !evict) { self.period } else { self.grace.saturating_sub(since_heartbeat) };
         Ok(Next::After(delay.max(Duration::from_millis(50))))
     }
 
-    /// While the store takes no writes, as when it is full, no kubelet can send a heartbeat, so all nodes get a new grace period. If
-    /// other nodes still renew their leases, the store is not to blame.
-    fn excuse_store_outage(&self, error: &RequestError) {
+    /// While the store rejects writes, for example when it is full, no kubelet can send a heartbeat, so all nodes get a new grace period.
+    /// That does not apply while other nodes still renew their leases.
+    fn reset_heartbeats_on_store_outage(&self, error: &RequestError) {
         let now = self.clock.instant();
         if error.is_of_server() && now - *self.last_renewal.lock() > self.grace / 2 {
             self.heartbeats.lock().values_mut().for_each(|seen| *seen = now);
@@ -132,7 +132,7 @@ impl Controller {
 
     /// Whether a node that is not ready may get or keep its NoExecute taint. Granting a new one uses up the rate limit.
     fn may_evict(&self, node: &Node) -> bool {
-        // The cache may not show yet that this node has just been marked.
+        // The cache may still show this node as ready, if it has only just been marked Unknown.
         let cached = self.nodes.informer().get(&Key::of(node));
         let ready = self.nodes.count(READY).saturating_sub(usize::from(cached.is_some_and(|cached| readiness(&cached) == "True")));
         // With no ready node, evicted pods would have nowhere to go.
@@ -148,7 +148,7 @@ impl Controller {
         is_due
     }
 
-    /// Takes a pod out of its Services, which its unreachable kubelet cannot do.
+    /// Marks a pod as not ready, which removes it from its Services. Its unreachable kubelet cannot do that.
     async fn mark_not_ready(&self, pod: &Pod) -> Result<(), RequestError> {
         let condition = json!({"type": "Ready", "status": "False", "lastTransitionTime": Time(self.clock.now())});
         let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}});

@@ -13,7 +13,7 @@ use tricorn_client::demands::tolerates;
 use tricorn_client::{Change, Clock, Deletion, EventKind, Informer, Key, Next, Objects, Recorder, RequestError};
 
 use super::taints;
-use crate::framework::{Builder, Context, Failure, pods};
+use crate::framework::{Builder, Context, ControllerError, pods};
 
 const WORKERS: usize = 8;
 
@@ -28,7 +28,7 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "taint_eviction").workers(WORKERS);
     let this = Controller {
         nodes: builder.reads(),

@@ -14,7 +14,7 @@ use crate::framework::harness::Harness;
 use crate::framework::pods;
 
 const CONTROLLER: &str = "node-controller";
-/// Long, so that no node falls silent because the test runs slowly.
+/// Long enough that no node's grace period expires just because the test runs slowly.
 const GRACE: Duration = Duration::from_hours(1);
 
 async fn start() -> Harness {
@@ -59,7 +59,7 @@ async fn each_node_gets_a_pod_cidr_that_no_other_has() {
 }
 
 #[tokio::test]
-async fn pods_of_a_silent_node_are_marked_not_ready_and_evicted_when_their_toleration_ends() {
+async fn pods_of_an_unreachable_node_are_marked_not_ready_and_evicted_when_their_toleration_ends() {
     let h = start().await;
     add_node(&h, "silent").await;
     add_node(&h, "healthy").await;

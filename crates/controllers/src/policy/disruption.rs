@@ -18,7 +18,7 @@ use kube::ResourceExt;
 use kube::core::{Selector, SelectorExt};
 use tricorn_client::{Change, Clock, EventKind, Index, Informer, Key, Next, Objects, Queue, Recorder, RequestError};
 
-use crate::framework::{Builder, Context, Failure, owners, pods};
+use crate::framework::{Builder, Context, ControllerError, owners, pods};
 
 /// How often a budget is counted again if it depends on an owner that is not watched, or could not be counted.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
@@ -34,7 +34,7 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "disruption").workers(2);
     let budgets = builder.watches();
     let this = Arc::new(Controller {

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use tricorn_client::{Change, Clock, Informer, Key, Next, Objects, Queue, RequestError};
 
-use crate::framework::{Builder, Context, Failure, pods};
+use crate::framework::{Builder, Context, ControllerError, pods};
 
 const DISRUPTION_TARGET: &str = "DisruptionTarget";
 const STALE_AFTER: SignedDuration = SignedDuration::from_mins(2);
@@ -19,7 +19,7 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "stale_pod_disruption").workers(1);
     let this = Arc::new(Controller { pods: builder.reads(), objects: context.objects(), clock: context.clock.clone() });
     builder.on_change(&this.pods, |change: &Change<Pod>, queue: &Queue<Key>| {

@@ -1,4 +1,4 @@
-//! The persistent volume binder: binds claims to volumes, hands claims to provisioners, and releases volumes whose claim is gone.
+//! The persistent volume binder: binds claims to volumes, passes claims to provisioners, and releases volumes whose claim is gone.
 //!
 //! A binding is two references, written without a transaction: first the volume's `claimRef`, then the claim's `volumeName`. Each write is
 //! conditional on the version that was read, so a volume never gets two claims, and a binding that was interrupted is completed from
@@ -18,7 +18,9 @@ use kube::ResourceExt;
 use tracing::info;
 use tricorn_client::{Change, EventKind, Index, Informer, Key, Next, Objects, Queue, Recorder, RequestError, volumes};
 
-use crate::framework::{Builder, Context, Failure, pods};
+use self::claim::ClaimAction;
+use self::volume::VolumeAction;
+use crate::framework::{Builder, Context, ControllerError, pods};
 
 /// How often the event that explains a Pending claim is repeated, so that it is current and does not expire.
 const PENDING_RECHECK: Duration = Duration::from_secs(60);
@@ -37,7 +39,7 @@ struct Binder {
 }
 
 /// Runs the binder until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     // One worker, since several would choose the same free volume and all but one would have to start again.
     let mut claims = Builder::new(&context, "claims").workers(1);
     let mut volumes = Builder::new(&context, "volumes").workers(2);
@@ -101,28 +103,28 @@ impl Binder {
         }
         let name = volumes::volume_name(&claim);
         let mut volume = name.and_then(|name| self.volumes.named(name));
-        if let (Some(name), claim::Step::Lost(..)) = (name, claim::check(&claim, volume.as_deref())) {
+        if let (Some(name), ClaimAction::Lost(..)) = (name, claim::check(&claim, volume.as_deref())) {
             volume = self.objects.get(None, name).await?.map(Arc::new);
         }
         self.execute(&claim, claim::check(&claim, volume.as_deref())).await
     }
 
-    async fn execute(&self, claim: &PersistentVolumeClaim, step: claim::Step<'_>) -> Result<Next, RequestError> {
-        let event = match step {
-            claim::Step::Bind(volume) => return self.bind(claim, volume).await.map(|()| Next::Done),
-            claim::Step::AssignClass(class) => {
+    async fn execute(&self, claim: &PersistentVolumeClaim, action: ClaimAction<'_>) -> Result<Next, RequestError> {
+        let event = match action {
+            ClaimAction::Bind(volume) => return self.bind(claim, volume).await.map(|()| Next::Done),
+            ClaimAction::AssignClass(class) => {
                 let mut claim = claim.clone();
                 claim.spec.get_or_insert_default().storage_class_name = Some(class.to_owned());
                 return self.objects.update(&claim).await.map(|_| Next::Done);
             }
-            claim::Step::Lost(reason, message) => {
+            ClaimAction::Lost(reason, message) => {
                 if claim::phase(claim) != "Lost" {
                     self.objects.update_status(&claim::with_unbound_status(claim, "Lost")).await?;
                     self.recorder.event(claim, EventKind::Warning, reason, message);
                 }
                 return Ok(Next::Done);
             }
-            claim::Step::Provision(provisioner) => {
+            ClaimAction::Provision(provisioner) => {
                 let annotated = claim::with_provisioner(claim, provisioner);
                 if annotated != *claim {
                     return self.objects.update(&annotated).await.map(|_| Next::Done);
@@ -133,8 +135,8 @@ impl Binder {
                 );
                 Some((EventKind::Normal, "ExternalProvisioning", message))
             }
-            claim::Step::AwaitConsumer => Some(self.consumer_event(claim)),
-            claim::Step::Pending(event) => event,
+            ClaimAction::AwaitConsumer => Some(self.consumer_event(claim)),
+            ClaimAction::Pending(event) => event,
         };
         if claim::phase(claim) != "Pending" {
             self.objects.update_status(&claim::with_unbound_status(claim, "Pending")).await?;
@@ -177,29 +179,29 @@ impl Binder {
     async fn reconcile_volume(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
         let Some(volume) = self.volumes.get(&key) else { return Ok(Next::Done) };
         let claim_key = volume::claim_key(&volume);
-        let mut step = volume::plan(&volume, claim_key.as_ref().and_then(|key| self.claims.get(key)).as_deref());
+        let mut action = volume::plan(&volume, claim_key.as_ref().and_then(|key| self.claims.get(key)).as_deref());
         // The cache may not have seen the claim yet, or may still hold an earlier claim of the same name.
-        if let (Some(key), volume::Step::Release | volume::Step::Unbind | volume::Step::Fail(..)) = (&claim_key, &step) {
+        if let (Some(key), VolumeAction::Release | VolumeAction::Unbind | VolumeAction::Fail(..)) = (&claim_key, &action) {
             let claim = self.objects.get::<PersistentVolumeClaim>(key.namespace(), &key.name).await?;
-            step = volume::plan(&volume, claim.as_ref());
+            action = volume::plan(&volume, claim.as_ref());
             // If the claim is deleted before the cache has seen it, no change of the claim queues this volume again.
-            if step == volume::Step::Wait || step == volume::Step::Phase("Bound") {
+            if action == VolumeAction::Wait || action == VolumeAction::Phase("Bound") {
                 return Ok(Next::After(Duration::from_secs(1)));
             }
         }
-        match step {
-            volume::Step::Wait => {}
-            volume::Step::Phase(phase) => self.set_phase(&volume, phase, None).await?,
-            volume::Step::Mismatch(mismatch) => {
+        match action {
+            VolumeAction::Wait => {}
+            VolumeAction::Phase(phase) => self.set_phase(&volume, phase, None).await?,
+            VolumeAction::Mismatch(mismatch) => {
                 let message = format!("Cannot bind to the claim that this volume is reserved for: {mismatch}");
                 self.recorder.event(&*volume, EventKind::Warning, "VolumeMismatch", message);
             }
-            volume::Step::Unbind => drop(self.objects.update(&volume::unbound(&volume)).await?),
-            volume::Step::Release => {
+            VolumeAction::Unbind => drop(self.objects.update(&volume::unbound(&volume)).await?),
+            VolumeAction::Release => {
                 self.set_phase(&volume, "Released", None).await?;
                 info!(volume = %key, "released a persistent volume because its claim was deleted");
             }
-            volume::Step::Fail(reason, message) => {
+            VolumeAction::Fail(reason, message) => {
                 self.set_phase(&volume, "Failed", Some(message)).await?;
                 self.recorder.event(&*volume, EventKind::Warning, reason, message);
             }

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimTem
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tricorn_client::{Change, EventKind, Informer, Key, Next, Objects, Queue, Recorder, RequestError, volumes};
 
-use crate::framework::{Builder, Context, Failure, owners, pods};
+use crate::framework::{Builder, Context, ControllerError, owners, pods};
 
 struct Controller {
     pods: Informer<Pod>,
@@ -16,7 +16,7 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "ephemeral_volume").workers(5);
     let this = Arc::new(Controller {
         pods: builder.reads(),

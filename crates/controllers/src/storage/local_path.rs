@@ -20,16 +20,16 @@ use tricorn_client::EventKind::{Normal, Warning};
 use tricorn_client::volumes::{SELECTED_NODE, claim_class};
 use tricorn_client::{Deletion, Informer, Key, Next, Objects, Recorder, RequestError};
 
-use crate::framework::{Builder, Context, Failure};
+use crate::framework::{Builder, Context, ControllerError};
 use kubelet::{Directories, Kubelets};
 use plan::Reclaim;
 
 /// The name that a StorageClass gives as its `provisioner`.
 const PROVISIONER: &str = "tricorn.dev/local-path";
-/// The pause before a claim that was refused, or a deletion that failed, is tried again. It does not grow, so that a node that comes back
-/// after days is soon cleaned up.
-const RETRY: Duration = Duration::from_secs(15);
-/// Most of their time is spent waiting for nodes, and one that is down must not hold up the others.
+/// The delay before a rejected claim or a failed deletion is retried. It does not grow, so that a node that returns after days is soon
+/// cleaned up.
+const RETRY_INTERVAL: Duration = Duration::from_secs(15);
+/// Workers mostly wait for kubelets, and a node that is down must not delay the others.
 const WORKERS: usize = 16;
 
 struct Provisioner {
@@ -43,12 +43,12 @@ struct Provisioner {
 }
 
 /// Runs the provisioner and keeps its default class. With `--disable local-storage` it only removes that class.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let kubelets = Arc::new(Kubelets(context.client.clone()));
     run_with(context, kubelets).await
 }
 
-async fn run_with(context: Context, directories: Arc<dyn Directories>) -> Result<(), Failure> {
+async fn run_with(context: Context, directories: Arc<dyn Directories>) -> Result<(), ControllerError> {
     if !context.config.local_storage {
         return class::run(&context).await;
     }
@@ -91,7 +91,7 @@ impl Provisioner {
             Ok((_, None)) => return Ok(Next::Done),
             Err(cause) => {
                 failed(&claim, cause);
-                return Ok(Next::After(RETRY));
+                return Ok(Next::After(RETRY_INTERVAL));
             }
         };
         let path = match async { self.directories.create(&*self.node(&node)?, &name).await }.await {
@@ -103,7 +103,12 @@ impl Provisioner {
                 return self.objects.update(&claim).await.map(|_| Next::Done);
             }
         };
-        self.objects.create(&plan::volume(&claim, &class, &node, path)).await.inspect_err(|error| failed(&claim, error.to_string()))?;
+        self.objects.create(&plan::volume(&claim, &class, &node, path)).await.inspect_err(|error| {
+            // AlreadyExists means that an earlier attempt succeeded, which the retry finds out.
+            if !error.is_already_exists() {
+                failed(&claim, error.to_string());
+            }
+        })?;
         self.recorder.event(&claim, Normal, "ProvisioningSucceeded", format!("Successfully provisioned volume {name}"));
         Ok(Next::Done)
     }
@@ -121,11 +126,11 @@ impl Provisioner {
                 // The phase lags behind an administrator who points claimRef at a new claim.
                 let claim = self.objects.get::<PersistentVolumeClaim>(claim.namespace(), &claim.name).await?;
                 if claim.is_some_and(|claim| claim.uid() == Some(claim_uid)) {
-                    return Ok(Next::After(RETRY));
+                    return Ok(Next::After(RETRY_INTERVAL));
                 }
                 if let Err(cause) = async { self.directories.delete(&*self.node(&node)?, &key.name, &path).await }.await {
                     self.recorder.event(&volume, Warning, "VolumeFailedDelete", format!("failed to delete {path} on node {node}: {cause}"));
-                    return Ok(Next::After(RETRY));
+                    return Ok(Next::After(RETRY_INTERVAL));
                 }
                 self.remove_finalizer(&volume).await?;
                 self.objects.delete::<PersistentVolume>(None, &key.name, &Deletion::of_uid(volume.uid().unwrap_or_default())).await?;

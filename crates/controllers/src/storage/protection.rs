@@ -9,7 +9,7 @@ use kube::ResourceExt;
 use kube::api::ListParams;
 use tricorn_client::{Change, Index, Informer, Key, Kind, Next, Objects, Queue, RequestError, volumes};
 
-use crate::framework::{Builder, Context, Failure, pods};
+use crate::framework::{Builder, Context, ControllerError, pods};
 
 /// Tells whether objects of one kind are in use.
 trait Usage: Send + Sync + 'static {
@@ -26,7 +26,7 @@ struct Protection<U: Usage> {
 }
 
 impl<U: Usage> Protection<U> {
-    async fn run(context: &Context, mut builder: Builder, usage: U) -> Result<(), Failure> {
+    async fn run(context: &Context, mut builder: Builder, usage: U) -> Result<(), ControllerError> {
         let this = Arc::new(Self { protected: builder.watches(), usage, objects: context.objects() });
         builder.workers(2).reconcile(this, Self::reconcile).await
     }
@@ -56,7 +56,7 @@ struct ClaimUsage {
 }
 
 /// Runs the protection of claims until shutdown.
-pub(super) async fn claims(context: Context) -> Result<(), Failure> {
+pub(super) async fn claims(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "pvcprotection");
     let pods = builder.reads::<Pod>();
     builder.on_change(&pods, |change: &Change<Pod>, queue: &Queue<Key>| {
@@ -95,7 +95,7 @@ fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
 struct VolumeUsage;
 
 /// Runs the protection of volumes until shutdown.
-pub(super) async fn volumes(context: Context) -> Result<(), Failure> {
+pub(super) async fn volumes(context: Context) -> Result<(), ControllerError> {
     Protection::run(&context, Builder::new(&context, "pvprotection"), VolumeUsage).await
 }
 
@@ -114,7 +114,7 @@ struct ClassUsage {
 }
 
 /// Runs the protection of VolumeAttributesClasses until shutdown.
-pub(super) async fn attributes_classes(context: Context) -> Result<(), Failure> {
+pub(super) async fn attributes_classes(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "vacprotection");
     watch_users(&mut builder, classes_of_claim);
     watch_users(&mut builder, classes_of_volume);
@@ -198,7 +198,7 @@ mod tests {
         h.delete::<VolumeAttributesClass>("gold").await;
         h.delete::<PersistentVolume>("v").await;
         h.delete::<PersistentVolumeClaim>("c").await;
-        h.settle().await;
+        h.wait_idle().await;
         assert!(h.get::<PersistentVolumeClaim>("c").await.is_some());
         assert!(h.get::<PersistentVolume>("v").await.is_some());
         assert!(h.get::<VolumeAttributesClass>("gold").await.is_some());

@@ -24,7 +24,7 @@ pub(crate) struct AffinityTerm {
 }
 
 impl AffinityTerm {
-    /// Reads a term of `pod`.
+    /// Parses a term of `pod`.
     pub(crate) fn of(term: &PodAffinityTerm, pod: &Pod) -> Self {
         // The API server merged `matchLabelKeys` into the selector when the pod was created.
         let mut namespaces: BTreeSet<String> = term.namespaces.iter().flatten().cloned().collect();

@@ -1,4 +1,4 @@
-//! A node, its pods, and the sums over them.
+//! A node with its pods and their total requests, host ports and affinity terms.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -64,7 +64,7 @@ impl NodeInfo {
         self.pods.push(pod);
     }
 
-    /// Removes the very value that was added.
+    /// Removes a pod. It must be the same `Arc` that was added.
     pub(crate) fn remove_pod(&mut self, pod: &Arc<PodInfo>) {
         let take = |pods: &mut Vec<Arc<PodInfo>>| pods.iter().rposition(|other| Arc::ptr_eq(other, pod)).map(|at| pods.swap_remove(at));
         if take(&mut self.pods).is_none() {

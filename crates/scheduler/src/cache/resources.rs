@@ -68,7 +68,7 @@ impl Resources {
     }
 }
 
-/// The quantity times `scale`, rounded up; what cannot be read counts as nothing, since validation keeps it out.
+/// The quantity times `scale`, rounded up. An unparsable quantity counts as 0, since validation rejects it.
 pub(crate) fn scaled(quantity: &Quantity, scale: i64) -> i64 {
     parse(&quantity.0, scale).unwrap_or(0)
 }
@@ -140,7 +140,7 @@ fn total(pod: &Pod, of_container: impl Fn(&Container) -> Resources) -> Resources
     let Some(spec) = &pod.spec else { return Resources::default() };
     let mut sum = Resources::default();
     spec.containers.iter().for_each(|container| sum.add(&of_container(container)));
-    // Init containers run one after the other, beside the sidecars that were started before them.
+    // Init containers run one at a time, each alongside the sidecars that started before it.
     let mut sidecars = Resources::default();
     let mut peak = Resources::default();
     for container in spec.init_containers.iter().flatten() {
@@ -148,7 +148,7 @@ fn total(pod: &Pod, of_container: impl Fn(&Container) -> Resources) -> Resources
         if container.restart_policy.as_deref() == Some("Always") {
             sidecars.add(&own);
         } else {
-            // What only the sidecars ask for is in the sum.
+            // Extended resources that only the sidecars request are already covered by the sum.
             let others = own.others.keys().filter_map(|name| Some((name.clone(), *sidecars.others.get(name)?))).collect();
             let mut at_once = Resources { others, ..sidecars };
             at_once.add(&own);
@@ -177,7 +177,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn quantities() {
+    fn quantities_are_scaled_and_rounded_up() {
         for (text, scale, expected) in [
             ("1", 1000, 1000),
             ("100m", 1000, 100),

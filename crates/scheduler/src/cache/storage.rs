@@ -67,8 +67,8 @@ impl Storage {
     }
 }
 
-/// Decisions that hold from Reserve until PreBind ends. They are kept beside the objects, so an unrelated update of a claim or volume does
-/// not drop them. Pods that share a claim make the same decision, and it holds until the last of them releases it.
+/// Bindings that are assumed from Reserve until PreBind ends. They are stored apart from the objects, so an unrelated update of a claim or
+/// volume does not drop them. Pods that share a claim make the same decision, and it holds until the last of them releases it.
 #[derive(Clone, Default)]
 pub(crate) struct AssumeCache {
     /// By claim UID: the decision, and the number of pods that hold it.

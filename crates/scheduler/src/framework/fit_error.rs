@@ -34,7 +34,7 @@ pub(crate) struct FitError {
     resolvable_nodes: HashSet<String>,
     /// The plugins that rejected a node. Their events requeue the pod.
     pub(crate) plugins: BTreeSet<&'static str>,
-    /// What PostFilter had to add.
+    /// The message of PostFilter, which is appended.
     pub(crate) post_filter: Option<String>,
 }
 

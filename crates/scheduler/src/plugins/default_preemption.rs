@@ -105,12 +105,12 @@ fn select_victims<'a>(pod: &PodInfo, filters: &mut Filters<'a>, node: &'a NodeIn
         victims.retain(|victim| {
             simulated.add_pod(victim.pod.clone());
             filters.count_pod(victim.pod, node, 1);
-            let must_go = filters.filter(&simulated).is_err();
-            if must_go {
+            let is_victim = filters.filter(&simulated).is_err();
+            if is_victim {
                 simulated.remove_pod(victim.pod);
                 filters.count_pod(victim.pod, node, -1);
             }
-            must_go
+            is_victim
         });
     }
     victims.iter().for_each(|victim| filters.count_pod(victim.pod, node, 1));

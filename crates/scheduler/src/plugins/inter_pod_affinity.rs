@@ -29,7 +29,7 @@ impl Plugin for InterPodAffinity {
         let namespaces = &cache.namespaces;
         let matches_itself = pod.affinity.iter().all(|term| term.matches(&pod.pod, namespaces));
         let (affinity, anti_affinity, existing_anti_affinity) = Default::default();
-        let mut matches = Matches { pod, namespaces, affinity, anti_affinity, existing_anti_affinity, matches_itself };
+        let mut matches = AffinityCounts { pod, namespaces, affinity, anti_affinity, existing_anti_affinity, matches_itself };
         for node in cache.nodes() {
             for other in if has_required_terms { &node.pods } else { &node.pods_with_affinity } {
                 matches.count_pod(other, node, 1);
@@ -79,8 +79,8 @@ fn domain<'a>(node: &'a NodeInfo, term: &AffinityTerm) -> Option<Domain<'a>> {
     node.labels().get_key_value(&term.topology_key).map(|(key, value)| (key.as_str(), value.as_str()))
 }
 
-/// The number of existing pods in each domain that matter to the incoming pod.
-struct Matches<'a> {
+/// The Filter state: per topology domain, the number of existing pods that affect the incoming pod.
+struct AffinityCounts<'a> {
     pod: &'a PodInfo,
     namespaces: &'a NamespaceLabels,
     /// Pods that match all of its required affinity terms.
@@ -89,7 +89,7 @@ struct Matches<'a> {
     anti_affinity: Counts<Domain<'a>>,
     /// Pods whose required anti-affinity selects it.
     existing_anti_affinity: Counts<Domain<'a>>,
-    /// It matches its own affinity terms, so it may be the first pod of its group.
+    /// Whether the incoming pod matches its own affinity terms, and so may be the first pod of its group.
     matches_itself: bool,
 }
 
@@ -97,7 +97,7 @@ fn count_terms<'a, 't>(counts: &mut Counts<Domain<'a>>, node: &'a NodeInfo, term
     terms.filter_map(|term| domain(node, term)).for_each(|domain| counts.add(&domain, delta));
 }
 
-impl<'a> Filter<'a> for Matches<'a> {
+impl<'a> Filter<'a> for AffinityCounts<'a> {
     fn count_pod(&mut self, other: &PodInfo, node: &'a NodeInfo, delta: i64) {
         let (pod, namespaces) = (self.pod, self.namespaces);
         let selecting_pod = other.anti_affinity.iter().filter(|term| term.matches(&pod.pod, namespaces));

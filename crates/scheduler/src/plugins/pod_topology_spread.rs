@@ -31,12 +31,12 @@ impl Plugin for PodTopologySpread {
 
     fn pre_filter<'a>(&self, pod: &'a PodInfo, cache: &'a Cache) -> PreFilterResult<'a> {
         let hard = pod.spread.iter().filter(|constraint| constraint.hard);
-        let mut skews = Skews { pod, all: hard.map(|constraint| Skew::new(constraint, pod)).collect() };
-        if skews.all.is_empty() {
+        let mut spread_counts = SpreadCounts { pod, all: hard.map(|constraint| DomainCounts::new(constraint, pod)).collect() };
+        if spread_counts.all.is_empty() {
             return Ok(None);
         }
-        cache.nodes().for_each(|node| skews.add(node, |constraint| matching_pods(constraint, pod, node)));
-        Ok(Some(Box::new(skews)))
+        cache.nodes().for_each(|node| spread_counts.add(node, |constraint| matching_pods(constraint, pod, node)));
+        Ok(Some(Box::new(spread_counts)))
     }
 
     fn pre_score<'a>(&self, pod: &'a PodInfo, cache: &'a Cache, feasible: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
@@ -87,16 +87,16 @@ fn matching_pods(constraint: &SpreadConstraint, pod: &PodInfo, node: &NodeInfo) 
 }
 
 /// The number of matching pods in each domain of one hard constraint.
-struct Skew<'a> {
+struct DomainCounts<'a> {
     constraint: &'a SpreadConstraint,
     counts: HashMap<&'a str, i64>,
-    /// The same, with the emptiest domain first.
+    /// The same counts, ordered so that the emptiest domain comes first.
     by_count: BTreeSet<(i64, &'a str)>,
     /// 1 if the incoming pod matches the constraint itself.
     incoming: i64,
 }
 
-impl<'a> Skew<'a> {
+impl<'a> DomainCounts<'a> {
     fn new(constraint: &'a SpreadConstraint, pod: &PodInfo) -> Self {
         Self { constraint, counts: HashMap::new(), by_count: BTreeSet::new(), incoming: i64::from(selects(constraint, pod, pod)) }
     }
@@ -115,13 +115,13 @@ impl<'a> Skew<'a> {
     }
 }
 
-/// All hard constraints of one pod.
-struct Skews<'a> {
+/// The Filter state: the counts of all hard constraints of one pod.
+struct SpreadCounts<'a> {
     pod: &'a PodInfo,
-    all: Vec<Skew<'a>>,
+    all: Vec<DomainCounts<'a>>,
 }
 
-impl<'a> Skews<'a> {
+impl<'a> SpreadCounts<'a> {
     /// Adds pods to the node's domains, if it has the topology keys of all constraints.
     fn add(&mut self, node: &'a NodeInfo, pods: impl Fn(&SpreadConstraint) -> i64) {
         if self.all.iter().any(|skew| domain(skew.constraint, node).is_none()) {
@@ -135,7 +135,7 @@ impl<'a> Skews<'a> {
     }
 }
 
-impl<'a> Filter<'a> for Skews<'a> {
+impl<'a> Filter<'a> for SpreadCounts<'a> {
     fn count_pod(&mut self, other: &PodInfo, node: &'a NodeInfo, delta: i64) {
         let pod = self.pod;
         self.add(node, |constraint| if selects(constraint, pod, other) { delta } else { 0 });

@@ -42,16 +42,16 @@ fn zoned(name: &str, zone: &str) -> Value {
     json!({"metadata": {"name": name, "labels": {"zone": zone}}})
 }
 
-fn placed(pod: Value, cluster: &Cache) -> Result<String, String> {
+fn schedule(pod: Value, cluster: &Cache) -> Result<String, String> {
     select_node(&info(pod), cluster, TieBreak::default()).map_err(|error| error.to_string())
 }
 
-fn asking(cpu: &str) -> Value {
+fn requesting_cpu(cpu: &str) -> Value {
     json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "a", "resources": {"requests": {"cpu": cpu}}}]}})
 }
 
 #[test]
-fn reasons_name_what_is_missing() {
+fn the_fit_error_lists_each_rejection_reason() {
     let mut tainted = node("w1");
     tainted["spec"] = json!({"taints": [{"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"}]});
     let mut cordoned = node("w2");
@@ -59,42 +59,42 @@ fn reasons_name_what_is_missing() {
     let full = json!({"metadata": {"name": "w3", "labels": {}}, "status": {"allocatable": {"cpu": "1", "memory": "1Gi", "pods": "0"}}});
     let cluster = cluster(json!([tainted, cordoned, full]), json!([]));
     assert_eq!(
-        placed(asking("2"), &cluster).unwrap_err(),
+        schedule(requesting_cpu("2"), &cluster).unwrap_err(),
         "0/3 nodes are available: 1 Insufficient cpu, 1 Too many pods, 1 node(s) had untolerated taint \
          {node.kubernetes.io/not-ready: }, 1 node(s) were unschedulable."
     );
-    assert_eq!(placed(asking("1"), &Cache::default()).unwrap_err(), "no nodes available to schedule pods");
+    assert_eq!(schedule(requesting_cpu("1"), &Cache::default()).unwrap_err(), "no nodes available to schedule pods");
 }
 
 #[test]
-fn the_emptier_node_wins() {
+fn the_least_allocated_node_is_preferred() {
     let busy = json!({"metadata": {"name": "b"}, "spec": {"nodeName": "w1",
         "containers": [{"name": "a", "resources": {"requests": {"cpu": "2", "memory": "4Gi"}}}]}});
     let cluster = cluster(json!([node("w1"), node("w2")]), json!([busy]));
-    assert_eq!(placed(asking("1"), &cluster).unwrap(), "w2");
-    assert_eq!(placed(asking("3"), &cluster).unwrap(), "w2");
-    let error = placed(asking("5"), &cluster).unwrap_err();
+    assert_eq!(schedule(requesting_cpu("1"), &cluster).unwrap(), "w2");
+    assert_eq!(schedule(requesting_cpu("3"), &cluster).unwrap(), "w2");
+    let error = schedule(requesting_cpu("5"), &cluster).unwrap_err();
     assert_eq!(error, "0/2 nodes are available: 2 Insufficient cpu.");
 }
 
 #[test]
-fn selectors_and_tolerations_open_and_close_nodes() {
+fn node_selectors_and_tolerations_filter_nodes() {
     let mut special = json!({"metadata": {"name": "w1", "labels": {"disk": "ssd"}}});
     special["spec"] = json!({"taints": [{"key": "only", "value": "ssd", "effect": "NoSchedule"}]});
     let cluster = cluster(json!([special, node("w2")]), json!([]));
-    assert_eq!(placed(asking("1"), &cluster).unwrap(), "w2");
-    let mut picky = asking("1");
-    picky["spec"]["nodeSelector"] = json!({"disk": "ssd"});
+    assert_eq!(schedule(requesting_cpu("1"), &cluster).unwrap(), "w2");
+    let mut selective = requesting_cpu("1");
+    selective["spec"]["nodeSelector"] = json!({"disk": "ssd"});
     assert_eq!(
-        placed(picky.clone(), &cluster).unwrap_err(),
+        schedule(selective.clone(), &cluster).unwrap_err(),
         "0/2 nodes are available: 1 node(s) didn't match Pod's node affinity/selector, 1 node(s) had untolerated taint {only: ssd}."
     );
-    picky["spec"]["tolerations"] = json!([{"key": "only", "operator": "Exists"}]);
-    assert_eq!(placed(picky, &cluster).unwrap(), "w1");
+    selective["spec"]["tolerations"] = json!([{"key": "only", "operator": "Exists"}]);
+    assert_eq!(schedule(selective, &cluster).unwrap(), "w1");
 }
 
 #[test]
-fn host_ports_clash_only_where_they_overlap() {
+fn host_ports_conflict_only_on_overlapping_addresses() {
     let with_port = |name: &str, ip: &str| {
         json!({"metadata": {"name": name}, "spec": {"nodeName": "w1", "containers": [
         {"name": "a", "ports": [{"containerPort": 80, "hostPort": 80, "hostIP": ip, "protocol": "TCP"}]}]}})
@@ -102,11 +102,11 @@ fn host_ports_clash_only_where_they_overlap() {
     let cluster = cluster(json!([node("w1")]), json!([with_port("b", "10.0.0.1")]));
     let mut pod = with_port("p", "10.0.0.2");
     pod["spec"]["nodeName"] = Value::Null;
-    assert_eq!(placed(pod, &cluster).unwrap(), "w1");
+    assert_eq!(schedule(pod, &cluster).unwrap(), "w1");
     let mut pod = with_port("p", "");
     pod["spec"]["nodeName"] = Value::Null;
     assert_eq!(
-        placed(pod, &cluster).unwrap_err(),
+        schedule(pod, &cluster).unwrap_err(),
         "0/1 nodes are available: 1 node(s) didn't have free ports for the requested pod ports."
     );
 }
@@ -120,26 +120,26 @@ fn web(name: &str, node: Option<&str>) -> Value {
 }
 
 #[test]
-fn hard_spread_keeps_zones_even() {
+fn do_not_schedule_enforces_max_skew() {
     let nodes = json!([zoned("a1", "a"), zoned("a2", "a"), zoned("b1", "b"), node("nowhere")]);
     let cluster = cluster(nodes, json!([web("x", Some("a1")), web("y", Some("a2")), web("z", Some("b1"))]));
     let mut pod = web("p", None);
     pod["spec"]["topologySpreadConstraints"] = json!([{"topologyKey": "zone", "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule",
         "labelSelector": {"matchLabels": {"app": "web"}}}]);
-    assert_eq!(placed(pod.clone(), &cluster).unwrap(), "b1");
+    assert_eq!(schedule(pod.clone(), &cluster).unwrap(), "b1");
     let mut full = cluster.clone();
     let mut cordoned = zoned("b1", "b");
     cordoned["spec"] = json!({"unschedulable": true});
     full.set_node(Arc::new(serde_json::from_value(cordoned).unwrap()));
     assert_eq!(
-        placed(pod, &full).unwrap_err(),
+        schedule(pod, &full).unwrap_err(),
         "0/4 nodes are available: 1 node(s) didn't match pod topology spread constraints (missing required label), \
          1 node(s) were unschedulable, 2 node(s) didn't match pod topology spread constraints."
     );
 }
 
 #[test]
-fn soft_spread_counts_no_pods_where_this_one_cannot_go() {
+fn schedule_anyway_follows_the_node_affinity_policy() {
     let mut nodes = json!([zoned("a1", "a"), zoned("b1", "b"), zoned("old", "a")]);
     (0..2).for_each(|at| nodes[at]["metadata"]["labels"]["pool"] = json!("new"));
     let cluster = cluster(nodes, json!([web("x", Some("old")), web("y", Some("old")), web("z", Some("b1"))]));
@@ -147,9 +147,9 @@ fn soft_spread_counts_no_pods_where_this_one_cannot_go() {
     pod["spec"]["nodeSelector"] = json!({"pool": "new"});
     pod["spec"]["topologySpreadConstraints"] = json!([{"topologyKey": "zone", "maxSkew": 1, "whenUnsatisfiable": "ScheduleAnyway",
         "labelSelector": {"matchLabels": {"app": "web"}}}]);
-    assert_eq!(placed(pod.clone(), &cluster).unwrap(), "a1");
+    assert_eq!(schedule(pod.clone(), &cluster).unwrap(), "a1");
     pod["spec"]["topologySpreadConstraints"][0]["nodeAffinityPolicy"] = json!("Ignore");
-    assert_eq!(placed(pod, &cluster).unwrap(), "b1");
+    assert_eq!(schedule(pod, &cluster).unwrap(), "b1");
 }
 
 #[test]
@@ -169,12 +169,12 @@ fn other(name: &str, node: &str) -> Value {
 fn preferences_decide_between_equal_nodes() {
     let (mut tainted, mut with_image) = (node("w1"), node("w2"));
     tainted["spec"] = json!({"taints": [{"key": "busy", "effect": "PreferNoSchedule"}]});
-    assert_eq!(placed(web("p", None), &cluster(json!([tainted, node("w2")]), json!([]))).unwrap(), "w2");
+    assert_eq!(schedule(web("p", None), &cluster(json!([tainted, node("w2")]), json!([]))).unwrap(), "w2");
 
     let images = json!([{"names": ["db:latest"], "sizeBytes": 900_000_000}]);
     with_image["status"] = json!({"allocatable": {"cpu": "4", "memory": "8Gi", "pods": "110"}, "images": images});
     let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "a", "image": "db"}]}});
-    assert_eq!(placed(pod, &cluster(json!([node("w1"), with_image]), json!([]))).unwrap(), "w2");
+    assert_eq!(schedule(pod, &cluster(json!([node("w1"), with_image]), json!([]))).unwrap(), "w2");
 
     let zones = cluster(json!([zoned("w1", "a"), zoned("w2", "b")]), json!([other("y", "w1"), web("x", Some("w2"))]));
     let preference = json!({"matchExpressions": [{"key": "zone", "operator": "In", "values": ["b"]}]});
@@ -193,7 +193,7 @@ fn preferences_decide_between_equal_nodes() {
 }
 
 #[test]
-fn affinity_brings_together_and_anti_affinity_keeps_apart() {
+fn required_pod_affinity_and_anti_affinity_filter_nodes() {
     let nodes = json!([zoned("a1", "a"), zoned("b1", "b")]);
     let cluster = cluster(nodes, json!([web("x", Some("b1"))]));
     let term = json!([{"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": "web"}}}]);
@@ -202,16 +202,16 @@ fn affinity_brings_together_and_anti_affinity_keeps_apart() {
         pod["spec"]["affinity"] = json!({kind: {"requiredDuringSchedulingIgnoredDuringExecution": term}});
         pod
     };
-    assert_eq!(placed(with("podAffinity", "p"), &cluster).unwrap(), "b1");
-    assert_eq!(placed(with("podAntiAffinity", "p"), &cluster).unwrap(), "a1");
+    assert_eq!(schedule(with("podAffinity", "p"), &cluster).unwrap(), "b1");
+    assert_eq!(schedule(with("podAntiAffinity", "p"), &cluster).unwrap(), "a1");
     let mut both = cluster.clone();
     both.set_pod(Arc::new(info(with("podAntiAffinity", "first"))), "a1");
     assert_eq!(
-        placed(with("podAntiAffinity", "p"), &both).unwrap_err(),
+        schedule(with("podAntiAffinity", "p"), &both).unwrap_err(),
         "0/2 nodes are available: 2 node(s) didn't match pod anti-affinity rules."
     );
     assert_eq!(
-        placed(web("plain", None), &{
+        schedule(web("plain", None), &{
             let mut only = both.clone();
             only.remove_node("b1");
             only
@@ -222,14 +222,14 @@ fn affinity_brings_together_and_anti_affinity_keeps_apart() {
 }
 
 #[test]
-fn the_first_of_a_group_may_start_it() {
+fn the_first_pod_that_matches_its_own_affinity_is_scheduled() {
     let cluster = cluster(json!([zoned("a1", "a"), node("nowhere")]), json!([]));
     let mut pod = web("p", None);
     pod["spec"]["affinity"] = json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [
         {"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": "web"}}}]}});
-    assert_eq!(placed(pod.clone(), &cluster).unwrap(), "a1");
+    assert_eq!(schedule(pod.clone(), &cluster).unwrap(), "a1");
     pod["metadata"]["labels"]["app"] = json!("other");
-    assert_eq!(placed(pod, &cluster).unwrap_err(), "0/2 nodes are available: 2 node(s) didn't match pod affinity rules.");
+    assert_eq!(schedule(pod, &cluster).unwrap_err(), "0/2 nodes are available: 2 node(s) didn't match pod affinity rules.");
 }
 
 #[test]
@@ -240,19 +240,19 @@ fn namespaces_are_selected_by_label() {
         pod["spec"]["affinity"] = json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [
             {"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "web"}},
              "namespaceSelector": {"matchLabels": {"team": team}}}]}});
-        assert_eq!(placed(pod, &cluster).unwrap_or("none".into()), expected);
+        assert_eq!(schedule(pod, &cluster).unwrap_or("none".into()), expected);
     }
 }
 
 #[test]
-fn removing_a_pod_gives_back_what_it_took() {
+fn removing_a_pod_frees_its_resources_and_ports() {
     let pod = json!({"metadata": {"name": "b"}, "spec": {"nodeName": "w1",
         "containers": [{"name": "a", "ports": [{"containerPort": 1, "hostPort": 1}], "resources": {"requests": {"cpu": "3"}}}]}});
     let mut cluster = cluster(json!([node("w1")]), json!([pod]));
-    assert!(placed(asking("2"), &cluster).is_err());
+    assert!(schedule(requesting_cpu("2"), &cluster).is_err());
     let port = cluster.nodes().next().unwrap().pods[0].ports[0].clone();
     assert!(cluster.remove_pod(&Key::new("default", "b")).is_some());
-    assert_eq!(placed(asking("4"), &cluster).unwrap(), "w1");
+    assert_eq!(schedule(requesting_cpu("4"), &cluster).unwrap(), "w1");
     let info = cluster.nodes().next().unwrap();
     assert!(!info.is_port_in_use(&port) && info.pods.is_empty());
     assert_eq!(info.requested.milli_cpu, 0);
@@ -271,5 +271,5 @@ fn removing_pods_repairs_a_saturated_sum() {
 #[test]
 fn a_saturated_node_does_not_score_as_empty() {
     let huge = json!({"metadata": {"name": "a"}, "spec": {"nodeName": "w1", "containers": [{"name": "a", "resources": {"requests": {"memory": "8Ei"}}}]}});
-    assert_eq!(placed(web("p", None), &cluster(json!([node("w1"), node("w2")]), json!([huge]))).unwrap(), "w2");
+    assert_eq!(schedule(web("p", None), &cluster(json!([node("w1"), node("w2")]), json!([huge]))).unwrap(), "w2");
 }

@@ -144,10 +144,10 @@ impl Filter<'_> for PodClaims<'_> {
 struct UnboundClaim<'a> {
     claim: &'a Arc<PersistentVolumeClaim>,
     class: &'a StorageClass,
-    options: Options<'a>,
+    options: VolumeOptions<'a>,
 }
 
-enum Options<'a> {
+enum VolumeOptions<'a> {
     /// A volume is being provisioned for this node.
     SelectedNode(&'a str),
     /// This volume is reserved or assumed for the claim. It is `None` if it has been deleted since.
@@ -160,11 +160,11 @@ impl<'a> UnboundClaim<'a> {
     fn new(claim: &'a Arc<PersistentVolumeClaim>, class: &'a StorageClass, storage: &'a Storage) -> Self {
         let matches = |volume: &&Arc<PersistentVolume>| volumes::find_matching_volume(claim, [volume.as_ref()], None).is_some();
         let options = match (claim.annotations().get(volumes::SELECTED_NODE), storage.assumed.get(claim)) {
-            (Some(node), _) | (None, Some(Assumption::Node(node))) => Options::SelectedNode(node),
-            (None, Some(Assumption::Volume(name))) => Options::Reserved(storage.volume(name)),
+            (Some(node), _) | (None, Some(Assumption::Node(node))) => VolumeOptions::SelectedNode(node),
+            (None, Some(Assumption::Volume(name))) => VolumeOptions::Reserved(storage.volume(name)),
             (None, None) => match storage.volumes_naming(&Key::of(claim.as_ref())).find(matches) {
-                Some(volume) => Options::Reserved(Some(volume)),
-                None => Options::Open(storage.free_volumes().filter(matches).collect()),
+                Some(volume) => VolumeOptions::Reserved(Some(volume)),
+                None => VolumeOptions::Open(storage.free_volumes().filter(matches).collect()),
             },
         };
         Self { claim, class, options }
@@ -172,9 +172,9 @@ impl<'a> UnboundClaim<'a> {
 
     fn find_volume(&self, node: &NodeInfo, is_taken: impl Fn(&Arc<PersistentVolume>) -> bool) -> Option<&'a Arc<PersistentVolume>> {
         let candidates = match &self.options {
-            Options::SelectedNode(_) => &[],
-            Options::Reserved(volume) => volume.as_slice(),
-            Options::Open(free) => free.as_slice(),
+            VolumeOptions::SelectedNode(_) => &[],
+            VolumeOptions::Reserved(volume) => volume.as_slice(),
+            VolumeOptions::Open(free) => free.as_slice(),
         };
         let usable = candidates.iter().filter(|volume| volumes::is_accessible_from(volume, &node.node) && !is_taken(volume));
         let best = volumes::find_matching_volume(self.claim, usable.map(|volume| volume.as_ref()), None)?;
@@ -183,9 +183,9 @@ impl<'a> UnboundClaim<'a> {
 
     fn can_provision_on(&self, node: &NodeInfo) -> bool {
         let is_allowed = match self.options {
-            Options::SelectedNode(selected) => selected == node.name(),
-            Options::Reserved(_) => false,
-            Options::Open(_) => true,
+            VolumeOptions::SelectedNode(selected) => selected == node.name(),
+            VolumeOptions::Reserved(_) => false,
+            VolumeOptions::Open(_) => true,
         };
         let topologies = self.class.allowed_topologies.as_deref().unwrap_or_default();
         is_allowed

@@ -31,7 +31,7 @@ fn pods_are_ordered_by_priority_then_age() {
 }
 
 #[test]
-fn gates_hold_a_pod_back() {
+fn a_gated_pod_is_not_scheduled() {
     let (mut queue, now) = (Queue::default(), Instant::now());
     queue.upsert(info(with(testing::pod("a", 0, "1"), "/spec/schedulingGates", json!([{"name": "example.com/wait"}]))));
     queue.on_event(&ClusterEvent::NodeAdded, now);
@@ -92,6 +92,6 @@ fn a_deleted_pod_leaves_nothing_behind() {
 fn unschedulable_pods_are_tried_again_after_a_while() {
     let (mut queue, pod, now) = rejected_by("NodePorts");
     queue.done(&pod, QueueingHint::Skip, now);
-    assert!(queue.pop(now + MAX_UNSCHEDULABLE - Duration::from_secs(1)).is_none());
-    assert!(queue.pop(now + MAX_UNSCHEDULABLE).is_some());
+    assert!(queue.pop(now + MAX_UNSCHEDULABLE_DURATION - Duration::from_secs(1)).is_none());
+    assert!(queue.pop(now + MAX_UNSCHEDULABLE_DURATION).is_some());
 }

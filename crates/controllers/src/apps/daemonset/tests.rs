@@ -5,8 +5,8 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
-use super::plan::target;
-use crate::apps::history::HASH;
+use super::plan::target_node;
+use crate::apps::history::REVISION_HASH_LABEL;
 use crate::apps::testing::{active_pods, assert_backs_off, run_pods, with_image, workload};
 use crate::framework::harness::Harness;
 use crate::framework::owners::controller_reference;
@@ -26,8 +26,8 @@ async fn cluster() -> Harness {
 
 /// A revision of `set` with this hash and template.
 fn revision(set: &DaemonSet, hash: &str, template: Value) -> Value {
-    let metadata =
-        json!({"name": format!("web-{hash}"), "labels": {"app": "web", HASH: hash}, "ownerReferences": [controller_reference(set)]});
+    let labels = json!({"app": "web", REVISION_HASH_LABEL: hash});
+    let metadata = json!({"name": format!("web-{hash}"), "labels": labels, "ownerReferences": [controller_reference(set)]});
     json!({"metadata": metadata, "revision": 1, "data": {"spec": {"template": template}}})
 }
 
@@ -54,8 +54,8 @@ async fn a_revision_with_other_bytes_and_another_hash_keeps_its_pods() {
     let set: DaemonSet = h.create(workload(json!({}))).await;
     let template = &set.spec.as_ref().unwrap().template;
     h.create::<ControllerRevision>(revision(&set, "earlier", json!(template))).await;
-    let mut pod = templates::pod_from(&super::plan::pin(template, "w1"), "default", controller_reference(&set));
-    pod.labels_mut().insert(HASH.into(), "earlier".into());
+    let mut pod = templates::pod_from(&super::plan::pin_to_node(template, "w1"), "default", controller_reference(&set));
+    pod.labels_mut().insert(REVISION_HASH_LABEL.into(), "earlier".into());
     let pod: Pod = h.create(json!(pod)).await;
 
     h.resume();
@@ -73,11 +73,11 @@ async fn a_hash_collision_is_counted_and_a_rollback_renumbers_its_revision() {
     h.create::<ControllerRevision>(revision(&set, &templates::hash(&set.spec.as_ref().unwrap().template, None), json!({}))).await;
     h.resume();
     h.wait_for::<DaemonSet>("web", |set| set.status.as_ref().unwrap().collision_count == Some(1)).await;
-    let first = run_pods(&h).await[0].labels()[HASH].clone();
+    let first = run_pods(&h).await[0].labels()[REVISION_HASH_LABEL].clone();
 
     for (image, is_first) in [("v2", false), ("v1", true)] {
         h.patch::<DaemonSet>("web", with_image(image)).await;
-        h.wait_list::<Pod>(|all| all.len() == 1 && (all[0].labels()[HASH] == first) == is_first).await;
+        h.wait_list::<Pod>(|all| all.len() == 1 && (all[0].labels()[REVISION_HASH_LABEL] == first) == is_first).await;
     }
 
     h.wait_for::<ControllerRevision>(&format!("web-{first}"), |revision| revision.revision == 4).await;
@@ -94,7 +94,7 @@ async fn pods_follow_the_node_selector() {
 
     h.patch::<Node>("w1", json!({"metadata": {"labels": {"pool": "b"}}})).await;
 
-    h.wait_list::<Pod>(|all| all.len() == 1 && target(&all[0]).unwrap() == "w2").await;
+    h.wait_list::<Pod>(|all| all.len() == 1 && target_node(&all[0]).unwrap() == "w2").await;
 }
 
 #[tokio::test]
@@ -106,5 +106,5 @@ async fn a_node_that_refuses_its_pod_backs_off_alone() {
 
     add_node(&h, "w2").await;
 
-    assert_eq!(active_pods(&h).await.iter().filter_map(target).collect::<Vec<_>>(), ["w2"]);
+    assert_eq!(active_pods(&h).await.iter().filter_map(target_node).collect::<Vec<_>>(), ["w2"]);
 }

@@ -8,7 +8,7 @@ pub(super) const AVAILABLE: &str = "Available";
 pub(super) const PROGRESSING: &str = "Progressing";
 pub(super) const REPLICA_FAILURE: &str = "ReplicaFailure";
 
-/// A condition that begins now.
+/// A new condition whose update and transition times are `now`.
 pub(super) fn condition(kind: &str, status: &str, reason: &str, message: String, now: Timestamp) -> DeploymentCondition {
     DeploymentCondition {
         type_: kind.to_owned(),
@@ -20,12 +20,12 @@ pub(super) fn condition(kind: &str, status: &str, reason: &str, message: String,
     }
 }
 
-/// The condition of a type.
+/// The condition of type `kind`.
 pub(super) fn get<'a>(all: &'a [DeploymentCondition], kind: &str) -> Option<&'a DeploymentCondition> {
     all.iter().find(|condition| condition.type_ == kind)
 }
 
-/// Puts a condition in; one of the same status and reason stays as it is, one of the same status keeps its time.
+/// Adds or replaces a condition. Does nothing if status and reason are unchanged, and keeps the transition time if the status is.
 pub(super) fn set(all: &mut Vec<DeploymentCondition>, mut new: DeploymentCondition) {
     if let Some(old) = get(all, &new.type_) {
         if old.status == new.status && old.reason == new.reason {
@@ -39,7 +39,7 @@ pub(super) fn set(all: &mut Vec<DeploymentCondition>, mut new: DeploymentConditi
     all.push(new);
 }
 
-/// Takes the condition of a type out.
+/// Removes the condition of type `kind`.
 pub(super) fn remove(all: &mut Vec<DeploymentCondition>, kind: &str) {
     all.retain(|condition| condition.type_ != kind);
 }

@@ -1,4 +1,4 @@
-//! Which ReplicaSet is the newest, and how revisions are numbered.
+//! Tells a Deployment's new ReplicaSet from its old ones, and numbers their revisions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,28 +6,34 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 
-use super::numbers::{DESIRED, MAXIMUM};
+use super::scaling::{DESIRED_REPLICAS, MAX_REPLICAS};
 
-/// Annotation: the revision that a ReplicaSet, or the Deployment as a whole, is at.
+/// Annotation: the revision of a ReplicaSet or Deployment.
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 /// Annotation: earlier revisions that the same template has had, separated by commas.
-const HISTORY: &str = "deployment.kubernetes.io/revision-history";
-/// Label that tells the pods of one template from those of another.
-pub(super) const HASH: &str = "pod-template-hash";
-/// Longest history that is kept, in bytes.
-const HISTORY_BYTES: usize = 2000;
-/// Annotations of the Deployment that are not handed down to its ReplicaSets.
-const NOT_COPIED: [&str; 6] =
-    ["kubectl.kubernetes.io/last-applied-configuration", REVISION, HISTORY, DESIRED, MAXIMUM, "deprecated.deployment.rollback.to"];
+const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
+/// Label that distinguishes the pods of different templates.
+pub(super) const POD_TEMPLATE_HASH: &str = "pod-template-hash";
+/// Maximum length of the revision history annotation.
+const MAX_HISTORY_BYTES: usize = 2000;
+/// Annotations of the Deployment that are not copied to its ReplicaSets.
+const NOT_COPIED: [&str; 6] = [
+    "kubectl.kubernetes.io/last-applied-configuration",
+    REVISION,
+    REVISION_HISTORY,
+    DESIRED_REPLICAS,
+    MAX_REPLICAS,
+    "deprecated.deployment.rollback.to",
+];
 
-/// The ReplicaSets of a Deployment, oldest first, the one with the current template apart.
+/// The ReplicaSets of a Deployment: `new` has the current template, and `old` holds the others, oldest first.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Sets {
+pub(super) struct ReplicaSets {
     pub(super) new: Option<Arc<ReplicaSet>>,
     pub(super) old: Vec<Arc<ReplicaSet>>,
 }
 
-impl Sets {
+impl ReplicaSets {
     /// Sorts the owned ReplicaSets by age and finds the current one.
     pub(super) fn of(deployment: &Deployment, mut owned: Vec<Arc<ReplicaSet>>) -> Self {
         owned.sort_by(|a, b| created(a).cmp(&created(b)));
@@ -37,18 +43,18 @@ impl Sets {
         Self { new, old: owned }
     }
 
-    /// All of them.
+    /// The old ReplicaSets, then the new one.
     pub(super) fn all(&self) -> impl Iterator<Item = &Arc<ReplicaSet>> {
         self.old.iter().chain(self.new.as_ref())
     }
 }
 
-/// What ReplicaSets are ordered by.
+/// Sort key: creation time, then name.
 pub(super) fn created(set: &ReplicaSet) -> (Option<i64>, Option<&str>) {
     (set.metadata.creation_timestamp.as_ref().map(|time| time.0.as_second()), set.metadata.name.as_deref())
 }
 
-/// Whether the ReplicaSet was made from this template, its hash label aside.
+/// Whether the ReplicaSet has this template, ignoring the hash label.
 pub(super) fn same_template(set: &ReplicaSet, template: &PodTemplateSpec) -> bool {
     let Some(own) = set.spec.as_ref().and_then(|spec| spec.template.as_ref()) else { return false };
     if own.spec != template.spec {
@@ -57,7 +63,7 @@ pub(super) fn same_template(set: &ReplicaSet, template: &PodTemplateSpec) -> boo
     let strip = |template: &PodTemplateSpec| {
         let mut meta = template.metadata.clone().unwrap_or_default();
         if let Some(labels) = &mut meta.labels {
-            labels.remove(HASH);
+            labels.remove(POD_TEMPLATE_HASH);
         }
         meta.creation_timestamp = None;
         meta.labels = meta.labels.filter(|labels| !labels.is_empty());
@@ -67,7 +73,7 @@ pub(super) fn same_template(set: &ReplicaSet, template: &PodTemplateSpec) -> boo
     strip(own) == strip(template)
 }
 
-/// The revision that a ReplicaSet is at, 0 if none is noted.
+/// A ReplicaSet's revision, or 0 if it has no such annotation.
 pub(super) fn revision(set: &ReplicaSet) -> i64 {
     let annotations = set.metadata.annotations.as_ref();
     annotations.and_then(|all| all.get(REVISION)).and_then(|text| text.parse().ok()).unwrap_or(0)
@@ -78,8 +84,8 @@ pub(super) fn next_revision(old: &[Arc<ReplicaSet>]) -> i64 {
     old.iter().map(|set| revision(set)).max().unwrap_or(0) + 1
 }
 
-/// The annotations that the newest ReplicaSet should carry: its own, what the Deployment hands down, and the revision,
-/// with the former one put in the history.
+/// The annotations that the new ReplicaSet should have: its own, those copied from the Deployment, and revision `next`.
+/// Its previous revision moves to the history annotation.
 pub(super) fn annotations(deployment: &Deployment, set: Option<&ReplicaSet>, next: i64) -> BTreeMap<String, String> {
     let mut all = set.and_then(|set| set.metadata.annotations.clone()).unwrap_or_default();
     for (name, value) in deployment.metadata.annotations.iter().flatten() {
@@ -91,9 +97,9 @@ pub(super) fn annotations(deployment: &Deployment, set: Option<&ReplicaSet>, nex
     if current < next
         && let Some(former) = all.insert(REVISION.to_owned(), next.to_string()).filter(|_| current > 0)
     {
-        let history = all.entry(HISTORY.to_owned()).or_default();
+        let history = all.entry(REVISION_HISTORY.to_owned()).or_default();
         *history = if history.is_empty() { former } else { format!("{history},{former}") };
-        if let Some(surplus) = history.len().checked_sub(HISTORY_BYTES + 1)
+        if let Some(surplus) = history.len().checked_sub(MAX_HISTORY_BYTES + 1)
             && let Some((comma, _)) = history.match_indices(',').find(|(at, _)| *at >= surplus)
         {
             history.drain(..=comma);

@@ -1,4 +1,4 @@
-//! The status of a Deployment: counts, and whether the rollout moves.
+//! Computes a Deployment's status: replica counts, and the Available, Progressing and ReplicaFailure conditions.
 
 use std::time::Duration;
 
@@ -6,28 +6,28 @@ use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStat
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::conditions::{AVAILABLE, PROGRESSING, REPLICA_FAILURE, condition, get, remove, set};
-use super::numbers::{available, max_unavailable, size, wanted};
-use super::revisions::Sets;
+use super::revisions::ReplicaSets;
+use super::scaling::{available, desired_replicas, max_unavailable, size};
 
-/// The progress deadline in seconds, if there is one; the highest number means none.
-pub(super) fn deadline(deployment: &Deployment) -> Option<i32> {
+/// `progressDeadlineSeconds`, if set. `i32::MAX` means no deadline.
+pub(super) fn progress_deadline(deployment: &Deployment) -> Option<i32> {
     deployment.spec.as_ref()?.progress_deadline_seconds.filter(|seconds| *seconds != i32::MAX)
 }
 
-fn counts(sets: &Sets, count: impl Fn(&k8s_openapi::api::apps::v1::ReplicaSetStatus) -> i32) -> i32 {
+fn counts(sets: &ReplicaSets, count: impl Fn(&k8s_openapi::api::apps::v1::ReplicaSetStatus) -> i32) -> i32 {
     sets.all().filter_map(|set| set.status.as_ref()).map(count).sum()
 }
 
 /// Counts and the Available condition; the other conditions are carried over.
-pub(super) fn calculate(deployment: &Deployment, sets: &Sets, now: Timestamp) -> DeploymentStatus {
+pub(super) fn calculate(deployment: &Deployment, sets: &ReplicaSets, now: Timestamp) -> DeploymentStatus {
     let old = deployment.status.clone().unwrap_or_default();
-    let some = |count: i32| Some(count).filter(|count| *count != 0);
+    let nonzero = |count: i32| Some(count).filter(|count| *count != 0);
     let available_count: i32 = sets.all().map(|set| available(set)).sum();
     let total: i32 = sets.all().map(|set| size(set)).sum();
     let updated = sets.new.as_ref().and_then(|set| set.status.as_ref()).map_or(0, |status| status.replicas);
     let mut conditions = old.conditions.unwrap_or_default();
-    let wanted = wanted(deployment);
-    let enough = available_count >= wanted - max_unavailable(deployment);
+    let desired = desired_replicas(deployment);
+    let enough = available_count >= desired - max_unavailable(deployment);
     let (status, reason, text) = if enough {
         ("True", "MinimumReplicasAvailable", "Deployment has minimum availability.")
     } else {
@@ -36,23 +36,23 @@ pub(super) fn calculate(deployment: &Deployment, sets: &Sets, now: Timestamp) ->
     set(&mut conditions, condition(AVAILABLE, status, reason, text.to_owned(), now));
     DeploymentStatus {
         observed_generation: deployment.metadata.generation,
-        replicas: some(counts(sets, |status| status.replicas)),
-        updated_replicas: some(updated),
-        ready_replicas: some(counts(sets, |status| status.ready_replicas.unwrap_or(0))),
-        available_replicas: some(available_count),
-        unavailable_replicas: some((total - available_count).max(0)),
+        replicas: nonzero(counts(sets, |status| status.replicas)),
+        updated_replicas: nonzero(updated),
+        ready_replicas: nonzero(counts(sets, |status| status.ready_replicas.unwrap_or(0))),
+        available_replicas: nonzero(available_count),
+        unavailable_replicas: nonzero((total - available_count).max(0)),
         terminating_replicas: Some(counts(sets, |status| status.terminating_replicas.unwrap_or(0))),
         collision_count: old.collision_count,
         conditions: Some(conditions),
     }
 }
 
-/// Whether all pods are new, available, and nothing else is left.
+/// Whether all desired replicas are updated and available, and no old pod is left.
 pub(super) fn is_complete(deployment: &Deployment, status: &DeploymentStatus) -> bool {
-    let wanted = Some(wanted(deployment)).filter(|count| *count != 0);
-    status.updated_replicas == wanted
-        && status.replicas == wanted
-        && status.available_replicas == wanted
+    let desired = Some(desired_replicas(deployment)).filter(|count| *count != 0);
+    status.updated_replicas == desired
+        && status.replicas == desired
+        && status.available_replicas == desired
         && status.observed_generation >= deployment.metadata.generation
 }
 
@@ -80,7 +80,7 @@ fn has_timed_out(deployment: &Deployment, status: &DeploymentStatus, now: Timest
 
 fn deadline_time(deployment: &Deployment, progressing: &DeploymentCondition) -> Option<Timestamp> {
     let since = progressing.last_update_time.as_ref()?.0;
-    since.checked_add(SignedDuration::from_secs(i64::from(deadline(deployment)?))).ok()
+    since.checked_add(SignedDuration::from_secs(i64::from(progress_deadline(deployment)?))).ok()
 }
 
 fn subject(deployment: &Deployment, new: Option<&ReplicaSet>) -> String {
@@ -90,17 +90,17 @@ fn subject(deployment: &Deployment, new: Option<&ReplicaSet>) -> String {
     }
 }
 
-/// The status while a rollout is followed: counts, and the conditions Progressing and ReplicaFailure.
-pub(super) fn of_rollout(deployment: &Deployment, sets: &Sets, now: Timestamp) -> DeploymentStatus {
+/// The status during a rollout: [`calculate`] plus the Progressing and ReplicaFailure conditions.
+pub(super) fn of_rollout(deployment: &Deployment, sets: &ReplicaSets, now: Timestamp) -> DeploymentStatus {
     let old = deployment.status.clone().unwrap_or_default();
     let mut new = calculate(deployment, sets, now);
     let mut conditions = new.conditions.take().unwrap_or_default();
-    if deadline(deployment).is_none() {
+    if progress_deadline(deployment).is_none() {
         remove(&mut conditions, PROGRESSING);
     }
     let current = get(&conditions, PROGRESSING).cloned();
-    let is_over = old.replicas == old.updated_replicas && reason(current.as_ref()) == "NewReplicaSetAvailable";
-    if deadline(deployment).is_some() && !is_over {
+    let is_rollout_complete = old.replicas == old.updated_replicas && reason(current.as_ref()) == "NewReplicaSetAvailable";
+    if progress_deadline(deployment).is_some() && !is_rollout_complete {
         let subject = subject(deployment, sets.new.as_deref());
         if is_complete(deployment, &new) {
             let text = format!("{subject} has successfully progressed.");
@@ -126,7 +126,7 @@ pub(super) fn of_rollout(deployment: &Deployment, sets: &Sets, now: Timestamp) -
     new
 }
 
-fn replica_failure(sets: &Sets) -> Option<DeploymentCondition> {
+fn replica_failure(sets: &ReplicaSets) -> Option<DeploymentCondition> {
     let from = |set: &ReplicaSet| {
         let failure = set.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == REPLICA_FAILURE)?;
         Some(DeploymentCondition {
@@ -142,22 +142,22 @@ fn replica_failure(sets: &Sets) -> Option<DeploymentCondition> {
     newest.or_else(|| sets.old.iter().find_map(|set| from(set)))
 }
 
-/// When to look again so that a rollout that stands still is noticed.
-pub(super) fn look_again(deployment: &Deployment, status: &DeploymentStatus, now: Timestamp) -> Option<Duration> {
+/// When to requeue the Deployment to detect that it has exceeded its progress deadline.
+pub(super) fn requeue_after(deployment: &Deployment, status: &DeploymentStatus, now: Timestamp) -> Option<Duration> {
     let progressing = get(status.conditions.as_deref()?, PROGRESSING)?;
     let has_no_deadline = matches!(reason(Some(progressing)), "ProgressDeadlineExceeded" | "NewReplicaSetAvailable" | "DeploymentPaused");
     if is_complete(deployment, status) || has_no_deadline || deployment.metadata.deletion_timestamp.is_some() {
         return None;
     }
     let at = deadline_time(deployment, progressing)?;
-    // One second more, so that the deadline has surely passed by then.
+    // The extra second ensures that the deadline has passed by then.
     let left = Duration::try_from(at.duration_since(now)).unwrap_or_default();
     Some(left + Duration::from_secs(1))
 }
 
-/// Notes in the conditions that the Deployment is paused, or that it goes on.
-pub(super) fn note_pause(deployment: &Deployment, conditions: &mut Vec<DeploymentCondition>, now: Timestamp) {
-    if deadline(deployment).is_none() {
+/// Records in the Progressing condition that the Deployment was paused or resumed.
+pub(super) fn update_paused_condition(deployment: &Deployment, conditions: &mut Vec<DeploymentCondition>, now: Timestamp) {
+    if progress_deadline(deployment).is_none() {
         return;
     }
     let paused = deployment.spec.as_ref().and_then(|spec| spec.paused).unwrap_or(false);

@@ -11,29 +11,29 @@ use super::kinds::Replicated;
 use super::plan::{self, Plan};
 use crate::framework::owners::{controller_of, controller_reference};
 use crate::framework::pod_control::PodControl;
-use crate::framework::{Builder, Context, Failure, labels, pods, templates};
+use crate::framework::{Builder, Context, ControllerError, labels, pods, templates};
 
 /// Objects that are reconciled at a time.
 const WORKERS: usize = 8;
 
 /// Runs the controller of kind `R` until shutdown.
-pub(crate) async fn run<R: Replicated>(context: Context) -> Result<(), Failure> {
+pub(crate) async fn run<R: Replicated>(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, R::QUEUE).workers(WORKERS);
     let control = PodControl::<R>::new(&context, &mut builder);
     builder.reconcile(control, reconcile).await
 }
 
 async fn reconcile<R: Replicated>(control: Arc<PodControl<R>>, key: Key) -> Result<Next, RequestError> {
-    let Some(round) = control.begin(key) else { return Ok(Next::Done) };
-    let set = round.owner.as_ref();
+    let Some(sync) = control.begin_sync(key) else { return Ok(Next::Done) };
+    let set = sync.owner.as_ref();
     let Some(spec) = set.spec() else { return Ok(Next::Done) };
-    let (owned, now) = (control.claim(&round).await?, control.clock.now());
+    let (owned, now) = (control.claim(&sync).await?, control.clock.now());
     let mut failure = None;
-    if round.may_act() {
+    if sync.may_manage_pods() {
         let Plan { create, delete } = plan::plan(spec.replicas.unwrap_or(1), &owned, &pods_per_node(&control, set), now);
-        let pod = templates::pod_from(spec.template, &round.key.namespace, controller_reference(set));
+        let pod = templates::pod_from(spec.template, &sync.key.namespace, controller_reference(set));
         let reason = if create > 0 { "FailedCreate" } else { "FailedDelete" };
-        failure = control.execute(&round, vec![pod; create], delete).await.err().map(|error| (reason, error));
+        failure = control.execute(&sync, vec![pod; create], delete).await.err().map(|error| (reason, error));
     }
     let min_ready_seconds = spec.min_ready_seconds.unwrap_or(0);
     let template_labels = spec.template.metadata.as_ref().and_then(|meta| meta.labels.as_ref());
@@ -45,7 +45,7 @@ async fn reconcile<R: Replicated>(control: Arc<PodControl<R>>, key: Key) -> Resu
     }
     match failure {
         Some((_, error)) => Err(error),
-        None => Ok(control.next(&round, pods::next_available(&owned, min_ready_seconds, now))),
+        None => Ok(control.next(&sync, pods::next_available(&owned, min_ready_seconds, now))),
     }
 }
 

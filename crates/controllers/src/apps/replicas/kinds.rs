@@ -27,7 +27,7 @@ pub(crate) trait Replicated: Workload + PartialEq {
     fn with_status(&self, status: ReplicaSetStatus) -> Self;
 }
 
-/// An orphan that has ended would never count as a replica, so it is not adopted.
+/// A terminated or terminating orphan would never count as a replica, so it is not adopted.
 fn is_owned_or_active(pod: &Pod) -> bool {
     controller_of(&pod.metadata).is_some() || pods::is_active(pod)
 }

@@ -10,19 +10,19 @@ use k8s_openapi::jiff::Timestamp;
 
 use crate::framework::pods;
 
-/// Most pods made or removed in one round.
-const BURST_PODS: usize = 500;
-/// Annotation that makes a pod cheaper (lower) or dearer (higher) to remove.
+/// Maximum number of pods that one sync creates or deletes.
+const MAX_PODS_PER_SYNC: usize = 500;
+/// Annotation: pods with a lower cost are deleted first.
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
-/// What to do with the pods.
+/// The pods to create and delete in one sync.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
     pub(super) create: usize,
     pub(super) delete: Vec<Arc<Pod>>,
 }
 
-/// What there is, in numbers.
+/// The replica counts of the status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Counts {
     pub(super) replicas: i32,
@@ -38,13 +38,13 @@ pub(super) fn plan(desired: i32, owned: &[Arc<Pod>], on_node: &HashMap<String, u
     let active: Vec<Arc<Pod>> = owned.iter().filter(|pod| pods::is_active(pod)).cloned().collect();
     let desired = usize::try_from(desired).unwrap_or(0);
     match active.len().cmp(&desired) {
-        Ordering::Less => Plan { create: (desired - active.len()).min(BURST_PODS), delete: Vec::new() },
+        Ordering::Less => Plan { create: (desired - active.len()).min(MAX_PODS_PER_SYNC), delete: Vec::new() },
         Ordering::Equal => Plan::default(),
         Ordering::Greater => {
-            let surplus = (active.len() - desired).min(BURST_PODS);
+            let surplus = (active.len() - desired).min(MAX_PODS_PER_SYNC);
             let mut ranked = active;
             if surplus < ranked.len() {
-                ranked.sort_by(|a, b| removal_order(a, b, on_node, now));
+                ranked.sort_by(|a, b| scale_down_order(a, b, on_node, now));
             }
             ranked.truncate(surplus);
             Plan { create: 0, delete: ranked }
@@ -52,8 +52,8 @@ pub(super) fn plan(desired: i32, owned: &[Arc<Pod>], on_node: &HashMap<String, u
     }
 }
 
-/// The pod that is less of a loss comes first.
-fn removal_order(a: &Pod, b: &Pod, on_node: &HashMap<String, usize>, now: Timestamp) -> Ordering {
+/// Orders pods for scale-down. The first is deleted first.
+fn scale_down_order(a: &Pod, b: &Pod, on_node: &HashMap<String, usize>, now: Timestamp) -> Ordering {
     let rank = |pod: &Pod| pods::node(pod).and_then(|node| on_node.get(node)).copied().unwrap_or(0);
     let age = |time: Option<Timestamp>| time.map_or(0, |time| age_bucket(time, now));
     let created = |pod: &Pod| pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
@@ -83,7 +83,7 @@ fn deletion_cost(pod: &Pod) -> i32 {
     annotations.and_then(|all| all.get(DELETION_COST)).and_then(|cost| cost.parse().ok()).unwrap_or(0)
 }
 
-/// Ages in powers of two seconds: of pods that are about equally old, any may go.
+/// The age on a logarithmic scale, so that pods of about the same age rank equally.
 fn age_bucket(time: Timestamp, now: Timestamp) -> u32 {
     let seconds = now.as_second().saturating_sub(time.as_second()).max(0);
     u64::try_from(seconds).map_or(0, |seconds| u64::BITS - (seconds + 1).leading_zeros())
@@ -107,7 +107,7 @@ pub(super) fn count(owned: &[Arc<Pod>], min_ready_seconds: i32, now: Timestamp, 
     counts
 }
 
-/// The status that follows `old`. `failure` is the reason and message of a refused request, for the condition `ReplicaFailure`.
+/// Computes the new status. `failure` is the reason and message of a failed request, for the `ReplicaFailure` condition.
 pub(super) fn status(
     old: ReplicaSetStatus,
     generation: Option<i64>,
@@ -160,36 +160,36 @@ mod tests {
     }
 
     #[test]
-    fn missing_pods_are_made_and_dead_ones_do_not_count() {
+    fn missing_pods_are_created_and_inactive_pods_do_not_count() {
         let owned: Vec<Arc<Pod>> = [pod("a", "Running"), pod("b", "Failed"), deleting(pod("c", "Running"))].map(Arc::new).into();
         let plan = plan(3, &owned, &HashMap::new(), at(0));
         assert_eq!(plan, Plan { create: 2, delete: vec![] });
     }
 
     #[test]
-    fn one_round_is_bounded() {
-        assert_eq!(plan(10_000, &[], &HashMap::new(), at(0)).create, BURST_PODS);
+    fn one_sync_creates_a_limited_number_of_pods() {
+        assert_eq!(plan(10_000, &[], &HashMap::new(), at(0)).create, MAX_PODS_PER_SYNC);
     }
 
     #[test]
-    fn the_pod_that_is_less_of_a_loss_goes_first() {
+    fn scale_down_deletes_the_lowest_ranked_pod_first() {
         let running = |name: &str| ready(on(pod(name, "Running"), "w1"), 100);
-        for (case, keep, goes, on_node) in [
-            ("unassigned", running("keep"), ready(pod("goes", "Running"), 100), HashMap::new()),
-            ("pending", running("keep"), ready(on(pod("goes", "Pending"), "w1"), 100), HashMap::new()),
-            ("not ready", running("keep"), on(pod("goes", "Running"), "w1"), HashMap::new()),
-            ("cheaper", running("keep"), cost(running("goes"), "-5"), HashMap::new()),
+        for (case, keep, deleted, on_node) in [
+            ("unassigned", running("keep"), ready(pod("deleted", "Running"), 100), HashMap::new()),
+            ("pending", running("keep"), ready(on(pod("deleted", "Pending"), "w1"), 100), HashMap::new()),
+            ("not ready", running("keep"), on(pod("deleted", "Running"), "w1"), HashMap::new()),
+            ("cheaper", running("keep"), cost(running("deleted"), "-5"), HashMap::new()),
             (
-                "crowded node",
+                "node with more pods",
                 running("keep"),
-                ready(on(pod("goes", "Running"), "w2"), 100),
+                ready(on(pod("deleted", "Running"), "w2"), 100),
                 HashMap::from([("w1".to_owned(), 1), ("w2".to_owned(), 3)]),
             ),
-            ("ready later", running("keep"), ready(on(pod("goes", "Running"), "w1"), 9_999), HashMap::new()),
+            ("ready later", running("keep"), ready(on(pod("deleted", "Running"), "w1"), 9_999), HashMap::new()),
         ] {
-            for owned in [[keep.clone(), goes.clone()], [goes.clone(), keep.clone()]] {
+            for owned in [[keep.clone(), deleted.clone()], [deleted.clone(), keep.clone()]] {
                 let plan = plan(1, &owned.map(Arc::new), &on_node, at(10_000));
-                assert_eq!(names(&plan), ["goes"], "{case}");
+                assert_eq!(names(&plan), ["deleted"], "{case}");
             }
         }
     }

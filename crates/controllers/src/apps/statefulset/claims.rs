@@ -46,7 +46,7 @@ pub(super) fn by_prefix(set: &StatefulSet) -> Vec<String> {
     templates(set).iter().map(|template| format!("{}/{}", set.namespace().unwrap_or_default(), prefix(set, template))).collect()
 }
 
-/// Where [`by_prefix`] has the sets that a claim may belong to.
+/// The value under which [`by_prefix`] indexes the StatefulSets that a claim may belong to.
 pub(super) fn index_value(claim: &PersistentVolumeClaim) -> Option<String> {
     Some(format!("{}/{}", claim.namespace()?, split_ordinal(&claim.name_any())?.0))
 }
@@ -91,19 +91,19 @@ pub(super) fn ownership(set: &StatefulSet, ordinal: i32, pod: Option<&Pod>, clai
     let is_ours = |owner: &OwnerReference| names_set(owner, set) || names_pod(owner, set, ordinal);
     let is_live = |owner: &OwnerReference| [set.uid(), pod.and_then(Pod::uid)].iter().flatten().any(|uid| *uid == owner.uid);
     let (ours, mut owners): (Vec<_>, Vec<_>) = claim.owner_references().iter().cloned().partition(is_ours);
-    // It belongs to an earlier set or pod of the same name, whose deletion has decided its fate.
+    // The claim belongs to an earlier StatefulSet or pod of the same name, so the garbage collector handles it.
     if !ours.iter().all(is_live) {
         return Ownership::default();
     }
     let policy = Retention::of(set);
     let has_other_controller = owners.iter().any(|owner| owner.controller == Some(true));
-    let wanted = match pod {
+    let desired = match pod {
         _ if has_other_controller => None,
         Some(pod) if policy.delete_when_scaled && !ordinals(set).contains(&ordinal) => Some(controller_reference(pod)),
         _ => policy.delete_with_set.then(|| controller_reference(set)),
     };
-    let differs = ours != wanted.as_slice();
-    owners.extend(wanted);
+    let differs = ours != desired.as_slice();
+    owners.extend(desired);
     Ownership {
         update: differs.then_some(owners),
         is_conflicting: has_other_controller && (policy.delete_with_set || policy.delete_when_scaled),
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_policy_decides_the_owner_whoever_it_was_before() {
+    fn the_retention_policy_decides_the_owner_regardless_of_the_previous_one() {
         for (when_deleted, when_scaled, owners) in [
             ("Retain", "Retain", ["", ""]),
             ("Delete", "Retain", ["db", "db"]),

@@ -1,4 +1,4 @@
-//! One step at a time: which pod of a StatefulSet is made or removed next, and the counts.
+//! Decides which pods of a StatefulSet to create or delete next, and computes the status. Pure.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,7 +10,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
 use super::claims;
-use crate::apps::history::HASH;
+use crate::apps::history::REVISION_HASH_LABEL;
 use crate::framework::owners::controller_reference;
 use crate::framework::pods;
 use crate::framework::templates;
@@ -20,18 +20,18 @@ const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 /// Label: the pod's ordinal.
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 
-/// Pods that are made in one turn.
-const BURST_PODS: usize = 500;
+/// Maximum number of pods that one sync creates.
+const MAX_PODS_PER_SYNC: usize = 500;
 
-/// What to do.
+/// The pods to create and delete in one sync.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// Ordinals to make, each with whether it is of the newest revision.
+    /// Ordinals to create, each with whether it gets the update revision.
     pub(super) create: Vec<(i32, bool)>,
     pub(super) delete: Vec<Arc<Pod>>,
 }
 
-/// The names of the two revisions that pods may be of.
+/// The names of the current revision and the update revision.
 #[derive(Clone, Debug)]
 pub(super) struct Revisions {
     pub(super) current: String,
@@ -56,20 +56,21 @@ pub(super) fn ordinals(set: &StatefulSet) -> Range<i32> {
 }
 
 fn revision(pod: &Pod) -> Option<&str> {
-    pod.metadata.labels.as_ref()?.get(HASH).map(String::as_str)
+    pod.metadata.labels.as_ref()?.get(REVISION_HASH_LABEL).map(String::as_str)
 }
 
-struct Shape {
+/// The settings of a StatefulSet's spec that planning needs, with defaults applied.
+struct Settings {
     first: i32,
     end: i32,
     parallel: bool,
     on_delete: bool,
     /// Ordinals below this one keep the current revision.
     partition: i32,
-    wait: i32,
+    min_ready_seconds: i32,
 }
 
-impl Shape {
+impl Settings {
     fn of(set: &StatefulSet) -> Self {
         let spec = set.spec.clone().unwrap_or_default();
         let Range { start: first, end } = ordinals(set);
@@ -81,48 +82,49 @@ impl Shape {
             parallel: spec.pod_management_policy.as_deref() == Some("Parallel"),
             on_delete: strategy.type_.as_deref() == Some("OnDelete"),
             partition: first.saturating_add(partition),
-            wait: spec.min_ready_seconds.unwrap_or(0),
+            min_ready_seconds: spec.min_ready_seconds.unwrap_or(0),
         }
     }
 
-    fn is_wanted(&self, ordinal: i32) -> bool {
+    fn is_in_range(&self, ordinal: i32) -> bool {
         (self.first..self.end).contains(&ordinal)
     }
 }
 
-/// The next steps. With ordered pods there is at most one, and none while a pod before it is not available.
+/// Plans one sync. With `OrderedReady` it changes at most one pod, and none while a pod with a lower ordinal is unavailable.
 pub(super) fn plan(set: &StatefulSet, owned: &[Arc<Pod>], revisions: &Revisions, now: Timestamp) -> Plan {
-    let shape = Shape::of(set);
+    let settings = Settings::of(set);
     let by_ordinal: BTreeMap<i32, &Arc<Pod>> = owned.iter().filter_map(|pod| Some((ordinal(set, pod)?, pod))).collect();
-    let healthy = |pod: &Pod| !pods::is_deleting(pod) && pods::phase(pod) == "Running" && pods::is_available(pod, shape.wait, now);
+    let healthy =
+        |pod: &Pod| !pods::is_deleting(pod) && pods::phase(pod) == "Running" && pods::is_available(pod, settings.min_ready_seconds, now);
     let mut plan = Plan::default();
-    for at in shape.first..shape.end {
-        match by_ordinal.get(&at) {
-            None => plan.create.push((at, shape.on_delete || at >= shape.partition)),
+    for index in settings.first..settings.end {
+        match by_ordinal.get(&index) {
+            None => plan.create.push((index, settings.on_delete || index >= settings.partition)),
             Some(pod) if pods::is_terminal(pod) && !pods::is_deleting(pod) => plan.delete.push((*pod).clone()),
             Some(pod) if healthy(pod) => continue,
-            Some(_) if shape.parallel => continue,
+            Some(_) if settings.parallel => continue,
             Some(_) => return plan,
         }
-        if !shape.parallel || plan.create.len() == BURST_PODS {
+        if !settings.parallel || plan.create.len() == MAX_PODS_PER_SYNC {
             return plan;
         }
     }
-    let mut surplus = by_ordinal.iter().filter(|(at, _)| !shape.is_wanted(**at)).map(|(_, pod)| *pod);
-    if shape.parallel {
-        plan.delete.extend(surplus.rev().filter(|pod| !pods::is_deleting(pod)).cloned());
-    } else if let Some(highest) = surplus.next_back() {
-        // An unhealthy pod may go only if all below it are healthy: otherwise the application may need it to recover.
-        if !pods::is_deleting(highest) && (healthy(highest) || surplus.all(|pod| healthy(pod))) {
+    let mut condemned = by_ordinal.iter().filter(|(index, _)| !settings.is_in_range(**index)).map(|(_, pod)| *pod);
+    if settings.parallel {
+        plan.delete.extend(condemned.rev().filter(|pod| !pods::is_deleting(pod)).cloned());
+    } else if let Some(highest) = condemned.next_back() {
+        // An unhealthy pod is deleted only if all lower ordinals are healthy, because the application may need it to recover.
+        if !pods::is_deleting(highest) && (healthy(highest) || condemned.all(|pod| healthy(pod))) {
             plan.delete.push(highest.clone());
         }
         return plan;
     }
-    if shape.on_delete || !plan.create.is_empty() || !plan.delete.is_empty() {
+    if settings.on_delete || !plan.create.is_empty() || !plan.delete.is_empty() {
         return plan;
     }
-    for (at, pod) in by_ordinal.iter().rev().filter(|(at, _)| shape.is_wanted(**at)) {
-        if *at < shape.partition {
+    for (index, pod) in by_ordinal.iter().rev().filter(|(index, _)| settings.is_in_range(**index)) {
+        if *index < settings.partition {
             break;
         }
         if revision(pod) != Some(&revisions.update) && !pods::is_deleting(pod) {
@@ -136,30 +138,30 @@ pub(super) fn plan(set: &StatefulSet, owned: &[Arc<Pod>], revisions: &Revisions,
     plan
 }
 
-/// The status: counts, and the current revision, which follows the newest once all pods are of it.
+/// Computes the status. The update revision becomes the current one once all pods are updated and ready.
 pub(super) fn status(set: &StatefulSet, owned: &[Arc<Pod>], revisions: &Revisions, now: Timestamp) -> StatefulSetStatus {
-    let shape = Shape::of(set);
+    let settings = Settings::of(set);
     let old = set.status.clone().unwrap_or_default();
     let ours: Vec<&Arc<Pod>> = owned.iter().filter(|pod| ordinal(set, pod).is_some()).collect();
     let count = |filter: &dyn Fn(&Pod) -> bool| i32::try_from(ours.iter().filter(|pod| filter(pod)).count()).unwrap_or(i32::MAX);
     let running = |pod: &Pod| pods::phase(pod) == "Running" && pods::is_ready(pod);
     let (replicas, ready) = (count(&|_| true), count(&running));
-    let available = count(&|pod| running(pod) && pods::is_available(pod, shape.wait, now));
+    let available = count(&|pod| running(pod) && pods::is_available(pod, settings.min_ready_seconds, now));
     let of = |name: &str| count(&|pod| !pods::is_deleting(pod) && revision(pod) == Some(name));
     let (mut current, updated) = (of(&revisions.current), of(&revisions.update));
     let mut current_revision = revisions.current.clone();
-    let wanted = shape.end - shape.first;
-    if !shape.on_delete && updated == wanted && replicas == wanted && ready == wanted {
+    let desired = settings.end - settings.first;
+    if !settings.on_delete && updated == desired && replicas == desired && ready == desired {
         current_revision.clone_from(&revisions.update);
         current = updated;
     }
-    let some = |count: i32| Some(count).filter(|count| *count != 0);
+    let nonzero = |count: i32| Some(count).filter(|count| *count != 0);
     StatefulSetStatus {
         replicas,
-        ready_replicas: some(ready),
+        ready_replicas: nonzero(ready),
         available_replicas: Some(available),
-        current_replicas: some(current),
-        updated_replicas: some(updated),
+        current_replicas: nonzero(current),
+        updated_replicas: nonzero(updated),
         current_revision: Some(current_revision),
         update_revision: Some(revisions.update.clone()),
         observed_generation: set.metadata.generation,
@@ -168,7 +170,7 @@ pub(super) fn status(set: &StatefulSet, owned: &[Arc<Pod>], revisions: &Revision
     }
 }
 
-/// The labels by which Services and the pod itself tell it from the set's other pods.
+/// The labels that identify one pod of the StatefulSet, for Services and for the pod itself.
 pub(super) fn identity_labels(set: &StatefulSet, ordinal: i32) -> BTreeMap<String, String> {
     [(POD_NAME.to_owned(), format!("{}-{ordinal}", set.name_any())), (POD_INDEX.to_owned(), ordinal.to_string())].into()
 }
@@ -179,7 +181,7 @@ pub(super) fn new_pod(set: &StatefulSet, template: &PodTemplateSpec, revision: &
     pod.metadata.generate_name = None;
     pod.metadata.name = Some(format!("{}-{ordinal}", set.name_any()));
     pod.labels_mut().extend(identity_labels(set, ordinal));
-    pod.labels_mut().insert(HASH.to_owned(), revision.to_owned());
+    pod.labels_mut().insert(REVISION_HASH_LABEL.to_owned(), revision.to_owned());
     let spec = pod.spec.get_or_insert_default();
     spec.hostname.clone_from(&pod.metadata.name);
     spec.subdomain = set.spec.as_ref().and_then(|spec| spec.service_name.clone()).filter(|name| !name.is_empty());
@@ -208,50 +210,50 @@ mod tests {
         serde_json::from_value(json!({"metadata": {"name": "db", "namespace": "default"}, "spec": spec})).unwrap()
     }
 
-    fn up(name: &str, revision: &str) -> Arc<Pod> {
-        Arc::new(labelled(ready(pod(name, "Running"), 1), HASH, revision))
+    fn ready_pod(name: &str, revision: &str) -> Arc<Pod> {
+        Arc::new(labelled(ready(pod(name, "Running"), 1), REVISION_HASH_LABEL, revision))
     }
 
     fn at(seconds: i64) -> Timestamp {
         Timestamp::from_second(seconds).unwrap()
     }
 
-    fn words(set: &StatefulSet, owned: &[Arc<Pod>], update: &str) -> Vec<String> {
+    fn describe(set: &StatefulSet, owned: &[Arc<Pod>], update: &str) -> Vec<String> {
         let plan = plan(set, owned, &Revisions { current: "r1".into(), update: update.into() }, at(9));
-        let made = plan.create.iter().map(|(at, new)| format!("+{at}{}", if *new { "" } else { " old" }));
-        made.chain(plan.delete.iter().map(|pod| format!("-{}", pods::name(pod)))).collect()
+        let created = plan.create.iter().map(|(at, new)| format!("+{at}{}", if *new { "" } else { " old" }));
+        created.chain(plan.delete.iter().map(|pod| format!("-{}", pods::name(pod)))).collect()
     }
 
     #[test]
-    fn ordered_pods_come_one_after_the_other() {
+    fn ordered_pods_are_created_one_at_a_time() {
         let set = set(json!({"replicas": 3}));
         let starting = Arc::new(pod("db-1", "Pending"));
-        let leaving = Arc::new(deleting(ready(pod("db-1", "Running"), 1)));
+        let terminating = Arc::new(deleting(ready(pod("db-1", "Running"), 1)));
         let failed = Arc::new(pod("db-0", "Failed"));
-        assert_eq!(words(&set, &[], "r1"), ["+0"]);
-        assert_eq!(words(&set, &[up("db-0", "r1")], "r1"), ["+1"]);
-        assert!(words(&set, &[up("db-0", "r1"), starting], "r1").is_empty());
-        assert!(words(&set, &[up("db-0", "r1"), leaving], "r1").is_empty());
-        assert_eq!(words(&set, &[failed, up("db-1", "r1")], "r1"), ["-db-0"]);
+        assert_eq!(describe(&set, &[], "r1"), ["+0"]);
+        assert_eq!(describe(&set, &[ready_pod("db-0", "r1")], "r1"), ["+1"]);
+        assert!(describe(&set, &[ready_pod("db-0", "r1"), starting], "r1").is_empty());
+        assert!(describe(&set, &[ready_pod("db-0", "r1"), terminating], "r1").is_empty());
+        assert_eq!(describe(&set, &[failed, ready_pod("db-1", "r1")], "r1"), ["-db-0"]);
     }
 
     #[test]
-    fn parallel_pods_come_at_once() {
+    fn parallel_pods_are_created_at_once() {
         let set = set(json!({"replicas": 3, "podManagementPolicy": "Parallel", "ordinals": {"start": 5}}));
-        assert_eq!(words(&set, &[], "r1"), ["+5", "+6", "+7"]);
+        assert_eq!(describe(&set, &[], "r1"), ["+5", "+6", "+7"]);
     }
 
     #[test]
-    fn of_any_number_of_pods_only_so_many_come_at_once() {
+    fn one_sync_creates_a_limited_number_of_pods() {
         let set = set(json!({"replicas": i32::MAX, "podManagementPolicy": "Parallel", "ordinals": {"start": 5}}));
-        assert_eq!(words(&set, &[], "r1").len(), BURST_PODS);
+        assert_eq!(describe(&set, &[], "r1").len(), MAX_PODS_PER_SYNC);
     }
 
     #[test]
-    fn scaling_down_takes_the_highest_first() {
+    fn scaling_down_deletes_the_highest_ordinal_first() {
         let set = set(json!({"replicas": 1}));
-        let all = [up("db-0", "r1"), up("db-1", "r1"), up("db-2", "r1")];
-        assert_eq!(words(&set, &all, "r1"), ["-db-2"]);
+        let all = [ready_pod("db-0", "r1"), ready_pod("db-1", "r1"), ready_pod("db-2", "r1")];
+        assert_eq!(describe(&set, &all, "r1"), ["-db-2"]);
     }
 
     #[test]
@@ -259,36 +261,36 @@ mod tests {
         let (none, one) = (set(json!({"replicas": 0})), set(json!({"replicas": 1})));
         let unready = |name| Arc::new(pod(name, "Running"));
         let all_unready = ["db-0", "db-1", "db-2"].map(unready);
-        assert!(words(&none, &all_unready, "r1").is_empty());
-        assert!(words(&one, &[unready("db-0"), up("db-1", "r1")], "r1").is_empty());
-        assert_eq!(words(&none, &[up("db-0", "r1"), unready("db-1")], "r1"), ["-db-1"], "the only unhealthy pod may go");
+        assert!(describe(&none, &all_unready, "r1").is_empty());
+        assert!(describe(&one, &[unready("db-0"), ready_pod("db-1", "r1")], "r1").is_empty());
+        assert_eq!(describe(&none, &[ready_pod("db-0", "r1"), unready("db-1")], "r1"), ["-db-1"], "the only unhealthy pod may go");
         let parallel = set(json!({"replicas": 0, "podManagementPolicy": "Parallel"}));
-        assert_eq!(words(&parallel, &all_unready, "r1"), ["-db-2", "-db-1", "-db-0"]);
+        assert_eq!(describe(&parallel, &all_unready, "r1"), ["-db-2", "-db-1", "-db-0"]);
     }
 
     #[test]
-    fn a_rolling_update_goes_down_to_its_partition() {
-        let all = [up("db-0", "r1"), up("db-1", "r1"), up("db-2", "r1")];
+    fn a_rolling_update_stops_at_its_partition() {
+        let all = [ready_pod("db-0", "r1"), ready_pod("db-1", "r1"), ready_pod("db-2", "r1")];
         let rolling =
             |partition: i32| json!({"replicas": 3, "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": partition}}});
-        assert_eq!(words(&set(rolling(0)), &all, "r2"), ["-db-2"]);
+        assert_eq!(describe(&set(rolling(0)), &all, "r2"), ["-db-2"]);
         let mut next = all.to_vec();
-        next[2] = up("db-2", "r2");
-        assert_eq!(words(&set(rolling(0)), &next, "r2"), ["-db-1"]);
-        assert!(words(&set(rolling(2)), &next, "r2").is_empty());
-        next[2] = Arc::new(labelled(pod("db-2", "Pending"), HASH, "r2"));
-        assert!(words(&set(rolling(0)), &next, "r2").is_empty(), "it waits for the pod that was just replaced");
-        assert_eq!(words(&set(rolling(2)), &[], "r2"), ["+0 old"]);
-        assert!(words(&set(json!({"replicas": 3, "updateStrategy": {"type": "OnDelete"}})), &all, "r2").is_empty());
+        next[2] = ready_pod("db-2", "r2");
+        assert_eq!(describe(&set(rolling(0)), &next, "r2"), ["-db-1"]);
+        assert!(describe(&set(rolling(2)), &next, "r2").is_empty());
+        next[2] = Arc::new(labelled(pod("db-2", "Pending"), REVISION_HASH_LABEL, "r2"));
+        assert!(describe(&set(rolling(0)), &next, "r2").is_empty(), "it waits for the pod that was just replaced");
+        assert_eq!(describe(&set(rolling(2)), &[], "r2"), ["+0 old"]);
+        assert!(describe(&set(json!({"replicas": 3, "updateStrategy": {"type": "OnDelete"}})), &all, "r2").is_empty());
     }
 
     #[test]
-    fn the_current_revision_follows_when_all_is_done() {
+    fn the_update_revision_becomes_current_when_the_rollout_completes() {
         let set = set(json!({"replicas": 2}));
         let revisions = Revisions { current: "r1".into(), update: "r2".into() };
-        let half = status(&set, &[up("db-0", "r1"), up("db-1", "r2")], &revisions, at(9));
+        let half = status(&set, &[ready_pod("db-0", "r1"), ready_pod("db-1", "r2")], &revisions, at(9));
         assert_eq!((half.current_revision.as_deref(), half.current_replicas, half.updated_replicas), (Some("r1"), Some(1), Some(1)));
-        let all = status(&set, &[up("db-0", "r2"), up("db-1", "r2")], &revisions, at(9));
+        let all = status(&set, &[ready_pod("db-0", "r2"), ready_pod("db-1", "r2")], &revisions, at(9));
         assert_eq!((all.current_revision.as_deref(), all.current_replicas), (Some("r2"), Some(2)));
     }
 

@@ -51,7 +51,7 @@ async fn retained_claims_outlive_updates_and_scaling() {
 }
 
 #[tokio::test]
-async fn a_pod_that_is_scaled_away_takes_its_claim_and_its_successor_waits_for_a_new_one() {
+async fn a_scaled_down_pod_owns_its_claim_and_its_replacement_waits_for_a_new_one() {
     let h = with_policy("Delete", "Delete").await;
     scale(&h, 1).await;
     h.wait_gone::<Pod>("web-1").await;

@@ -13,7 +13,7 @@ use tricorn_schema::cron::{self, Schedule};
 use crate::framework::owners;
 
 const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
-/// More missed starts than this draw a warning, as upstream.
+/// More missed starts than this cause a warning event, as upstream.
 const MANY_MISSED_STARTS: usize = 100;
 
 /// An event about the CronJob: its kind, reason and message.
@@ -78,7 +78,7 @@ pub(super) fn status(cronjob: &CronJob, jobs: &[Arc<Job>], events: &mut Vec<Even
     status
 }
 
-/// What the schedule asks for.
+/// The result of evaluating the schedule.
 #[derive(Debug, Default)]
 pub(super) struct Due {
     /// The Job to create now, and the time that it is for.
@@ -96,7 +96,7 @@ fn to_api(time: jiff::Timestamp) -> Timestamp {
     Timestamp::from_second(time.as_second()).unwrap_or(Timestamp::MAX)
 }
 
-/// Decides whether a Job is due. Of several missed times only the latest is run, and none that lies before `rescheduled`, the time at which
+/// Decides whether a Job is due. Of several missed times only the latest is run, and none before `rescheduled`, the time at which
 /// the schedule was edited.
 pub(super) fn due(
     cronjob: &CronJob,

@@ -22,12 +22,12 @@ async fn start(spec: Value) -> Harness {
 }
 
 async fn job_names(h: &Harness) -> Vec<String> {
-    h.settle().await;
+    h.wait_idle().await;
     h.list::<Job>().await.iter().map(ResourceExt::name_any).collect()
 }
 
 async fn status(h: &Harness) -> CronJobStatus {
-    h.settle().await;
+    h.wait_idle().await;
     h.get::<CronJob>("cron").await.unwrap().status.unwrap_or_default()
 }
 

@@ -1,74 +1,73 @@
-//! Sets of indexes, and their short form, such as "1,3-5,7".
+//! Sets of completion indexes, and their text form in a Job's status, such as "1,3-5,7".
 
 use std::fmt;
 
-/// Indexes in runs, each from its first to its last one, in order and apart from one another. A Job may have more of them
-/// than could be held one by one.
+/// A set of indexes, stored as sorted, disjoint, inclusive intervals, because a Job may have billions of completions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Indexes(Vec<(i32, i32)>);
 
 impl Indexes {
-    /// Reads the short form as far as it lies below `completions`; parts that make no sense are left out.
+    /// Parses the text form, dropping malformed intervals and indexes from `completions` up.
     pub(super) fn parse(text: &str, completions: i32) -> Self {
-        let run = |part: &str| {
+        let interval = |part: &str| {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
             let (first, last) = (first.parse::<i32>().ok()?, last.parse::<i32>().ok()?.min(completions - 1));
             (0..=last).contains(&first).then_some((first, last))
         };
-        text.split(',').filter_map(run).collect()
+        text.split(',').filter_map(interval).collect()
     }
 
-    /// These and `more`.
+    /// This set with the indexes in `more` added.
     #[must_use]
     pub(super) fn with(&self, more: impl IntoIterator<Item = i32>) -> Self {
         self.0.iter().copied().chain(more.into_iter().map(|index| (index, index))).collect()
     }
 
-    /// These and `other`.
+    /// The union of this set and `other`.
     #[must_use]
     pub(super) fn union(&self, other: &Self) -> Self {
         self.0.iter().chain(&other.0).copied().collect()
     }
 
     pub(super) fn contains(&self, index: i32) -> bool {
-        let at = self.0.partition_point(|run| run.1 < index);
-        self.0.get(at).is_some_and(|run| run.0 <= index)
+        let at = self.0.partition_point(|interval| interval.1 < index);
+        self.0.get(at).is_some_and(|interval| interval.0 <= index)
     }
 
-    /// How many there are.
+    /// The number of indexes.
     pub(super) fn count(&self) -> i32 {
         self.0.iter().map(|(first, last)| last - first + 1).sum()
     }
 
-    /// How many of these are in `other` too.
-    pub(super) fn common(&self, other: &Self) -> i32 {
+    /// The number of indexes that are also in `other`.
+    pub(super) fn intersection_count(&self, other: &Self) -> i32 {
         let mut count = 0;
         for (first, last) in &self.0 {
-            let from = other.0.partition_point(|run| run.1 < *first);
-            let meeting = other.0[from..].iter().take_while(|run| run.0 <= *last);
-            count += meeting.map(|run| run.1.min(*last) - run.0.max(*first) + 1).sum::<i32>();
+            let from = other.0.partition_point(|interval| interval.1 < *first);
+            let overlapping = other.0[from..].iter().take_while(|interval| interval.0 <= *last);
+            count += overlapping.map(|interval| interval.1.min(*last) - interval.0.max(*first) + 1).sum::<i32>();
         }
         count
     }
 
-    /// The first `most` indexes below `completions` that are not among these.
-    pub(super) fn free(&self, completions: i32, most: usize) -> Vec<i32> {
-        let starts = std::iter::once(0).chain(self.0.iter().map(|run| run.1 + 1));
-        let ends = self.0.iter().map(|run| run.0).chain([completions]);
-        starts.zip(ends).flat_map(|(from, to)| from..to).take(most).collect()
+    /// The first `limit` indexes below `completions` that are not in this set.
+    pub(super) fn first_missing(&self, completions: i32, limit: usize) -> Vec<i32> {
+        let starts = std::iter::once(0).chain(self.0.iter().map(|interval| interval.1 + 1));
+        let ends = self.0.iter().map(|interval| interval.0).chain([completions]);
+        starts.zip(ends).flat_map(|(from, to)| from..to).take(limit).collect()
     }
 }
 
 impl FromIterator<(i32, i32)> for Indexes {
-    fn from_iter<T: IntoIterator<Item = (i32, i32)>>(runs: T) -> Self {
-        let mut all: Vec<(i32, i32)> = runs.into_iter().collect();
+    fn from_iter<T: IntoIterator<Item = (i32, i32)>>(intervals: T) -> Self {
+        let mut all: Vec<(i32, i32)> = intervals.into_iter().collect();
         all.sort_unstable();
-        all.dedup_by(|next, run| {
-            let joins = next.0 <= run.1 + 1;
-            if joins {
-                run.1 = run.1.max(next.1);
+        all.dedup_by(|next, interval| {
+            let is_adjacent = next.0 <= interval.1 + 1;
+            if is_adjacent {
+                interval.1 = interval.1.max(next.1);
             }
-            joins
+            is_adjacent
         });
         Self(all)
     }
@@ -93,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_and_back() {
+    fn the_text_form_is_parsed_and_normalized() {
         for (text, completions, expected) in [
             ("", 10, ""),
             ("0", 10, "0"),
@@ -101,7 +100,7 @@ mod tests {
             ("1,3-5,7", 10, "1,3-5,7"),
             ("x,2,-3,5-4", 10, "2"),
             ("3-5,0,1,2,9", 10, "0-5,9"),
-            // A Job that was made smaller.
+            // A Job whose `completions` was reduced.
             ("1,3-5,7", 5, "1,3,4"),
             ("0-9", 0, ""),
             ("0-2147483645", i32::MAX, "0-2147483645"),
@@ -111,19 +110,19 @@ mod tests {
     }
 
     #[test]
-    fn sets() {
+    fn set_operations() {
         let some = Indexes::parse("1,3-5,8", 10);
         assert_eq!(some.count(), 5);
         assert_eq!((0..10).filter(|index| some.contains(*index)).collect::<Vec<_>>(), [1, 3, 4, 5, 8]);
         assert_eq!(some.with([2, 8, 0]).to_string(), "0-5,8");
         assert_eq!(some.union(&Indexes::parse("5-7", 10)).to_string(), "1,3-8");
-        for (other, common) in [("", 0), ("0-9", 5), ("0,2,6", 0), ("4-8", 3), ("1,4,9", 2)] {
+        for (other, expected) in [("", 0), ("0-9", 5), ("0,2,6", 0), ("4-8", 3), ("1,4,9", 2)] {
             let other = Indexes::parse(other, 10);
-            assert_eq!((some.common(&other), other.common(&some)), (common, common), "{other}");
+            assert_eq!((some.intersection_count(&other), other.intersection_count(&some)), (expected, expected), "{other}");
         }
-        assert_eq!(some.free(10, 9), [0, 2, 6, 7, 9]);
-        assert_eq!(some.free(10, 2), [0, 2]);
-        assert_eq!(some.free(9, 9), [0, 2, 6, 7]);
-        assert_eq!(Indexes::default().free(2, 5), [0, 1]);
+        assert_eq!(some.first_missing(10, 9), [0, 2, 6, 7, 9]);
+        assert_eq!(some.first_missing(10, 2), [0, 2]);
+        assert_eq!(some.first_missing(9, 9), [0, 2, 6, 7]);
+        assert_eq!(Indexes::default().first_missing(2, 5), [0, 1]);
     }
 }

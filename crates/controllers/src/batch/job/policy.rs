@@ -1,4 +1,4 @@
-//! What the failure of a pod means to its Job (podFailurePolicy), and which successes are enough (successPolicy).
+//! Evaluates a Job's `podFailurePolicy` and `successPolicy`.
 
 use k8s_openapi::api::batch::v1::{PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule, SuccessPolicy};
 use k8s_openapi::api::core::v1::Pod;
@@ -6,42 +6,42 @@ use k8s_openapi::api::core::v1::Pod;
 use super::indexes::Indexes;
 use crate::framework::pods;
 
-/// What the failure of a pod means.
+/// The action that the pod failure policy takes for a failed pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
-    /// It counts towards the limits.
+pub(super) enum FailureAction {
+    /// Count the failure towards the back-off limits.
     Count,
-    /// It counts for nothing.
+    /// Do not count the failure.
     Ignore,
-    /// It counts, and the pod's index is not tried again.
+    /// Count the failure, and do not retry the pod's index.
     FailIndex,
-    /// It counts, and the Job has failed for this reason.
+    /// Count the failure, and fail the Job with this message.
     FailJob(String),
 }
 
-/// Judges a failed pod by the first rule that fits it.
-pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Verdict {
+/// Returns the action of the first rule that matches a failed pod.
+pub(super) fn match_failure_policy(policy: Option<&PodFailurePolicy>, pod: &Pod) -> FailureAction {
     for (at, rule) in policy.into_iter().flat_map(|policy| &policy.rules).enumerate() {
-        let Some(what) = fitting(rule, pod) else { continue };
+        let Some(what) = describe_match(rule, pod) else { continue };
         return match rule.action.as_str() {
-            "Ignore" => Verdict::Ignore,
-            "FailIndex" => Verdict::FailIndex,
-            "FailJob" => Verdict::FailJob(format!("{what} matching FailJob rule at index {at}")),
-            _ => Verdict::Count,
+            "Ignore" => FailureAction::Ignore,
+            "FailIndex" => FailureAction::FailIndex,
+            "FailJob" => FailureAction::FailJob(format!("{what} matching FailJob rule at index {at}")),
+            _ => FailureAction::Count,
         };
     }
-    Verdict::Count
+    FailureAction::Count
 }
 
-/// What of the pod the rule speaks of, in words; none if it does not fit.
-fn fitting(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
+/// Describes the exit code or condition by which the rule matches the pod; `None` if it does not match.
+fn describe_match(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let (namespace, name) = (pod.metadata.namespace.as_deref().unwrap_or_default(), pods::name(pod));
     if let Some(wanted) = &rule.on_exit_codes {
         let mut containers = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
         return containers.find_map(|container| {
             let code = container.state.as_ref()?.terminated.as_ref()?.exit_code;
-            fits(wanted, &container.name, code)
+            matches_exit_code(wanted, &container.name, code)
                 .then(|| format!("Container {} for pod {namespace}/{name} failed with exit code {code}", container.name))
         });
     }
@@ -52,18 +52,18 @@ fn fitting(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
     Some(format!("Pod {namespace}/{name} has condition {}", condition.type_))
 }
 
-fn fits(wanted: &PodFailurePolicyOnExitCodesRequirement, container: &str, code: i32) -> bool {
+fn matches_exit_code(wanted: &PodFailurePolicyOnExitCodesRequirement, container: &str, code: i32) -> bool {
     let listed = wanted.values.contains(&code);
-    let fits = match wanted.operator.as_str() {
+    let matches_operator = match wanted.operator.as_str() {
         "In" => listed,
         "NotIn" => !listed,
         _ => false,
     };
-    fits && code != 0 && wanted.container_name.as_deref().is_none_or(|name| name == container)
+    matches_operator && code != 0 && wanted.container_name.as_deref().is_none_or(|name| name == container)
 }
 
-/// The first rule by which the succeeded indexes are enough.
-pub(super) fn enough(policy: Option<&SuccessPolicy>, succeeded: &Indexes, completions: i32) -> Option<usize> {
+/// The position of the first rule of the success policy that the succeeded indexes meet.
+pub(super) fn match_success_policy(policy: Option<&SuccessPolicy>, succeeded: &Indexes, completions: i32) -> Option<usize> {
     if succeeded.count() == 0 {
         return None;
     }
@@ -71,8 +71,8 @@ pub(super) fn enough(policy: Option<&SuccessPolicy>, succeeded: &Indexes, comple
         let is_count = |count: i32| rule.succeeded_count.is_some_and(|wanted| count >= wanted);
         let Some(text) = &rule.succeeded_indexes else { return is_count(succeeded.count()) };
         let wanted = Indexes::parse(text, completions);
-        let common = wanted.common(succeeded);
-        wanted.count() > 0 && (common == wanted.count() || is_count(common))
+        let intersection_count = wanted.intersection_count(succeeded);
+        wanted.count() > 0 && (intersection_count == wanted.count() || is_count(intersection_count))
     })
 }
 
@@ -83,7 +83,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn failures_are_judged_by_the_first_rule_that_fits() {
+    fn the_first_matching_failure_rule_applies() {
         let policy: PodFailurePolicy = serde_json::from_value(json!({"rules": [
             {"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]},
             {"action": "FailJob", "onExitCodes": {"containerName": "main", "operator": "In", "values": [42]}},
@@ -98,28 +98,28 @@ mod tests {
             let status = json!({(list): containers, "conditions": [{"type": condition, "status": "True"}]});
             serde_json::from_value(json!({"metadata": {"namespace": "default", "name": "p"}, "status": status})).unwrap()
         };
-        let job = |why: &str| Verdict::FailJob(why.to_owned());
-        for (container, code, condition, verdict) in [
-            ("main", 1, "Ready", Verdict::Count),
-            ("main", 42, "DisruptionTarget", Verdict::Ignore),
+        let job = |why: &str| FailureAction::FailJob(why.to_owned());
+        for (container, code, condition, failure_action) in [
+            ("main", 1, "Ready", FailureAction::Count),
+            ("main", 42, "DisruptionTarget", FailureAction::Ignore),
             ("main", 42, "Ready", job("Container main for pod default/p failed with exit code 42 matching FailJob rule at index 1")),
             ("other", 42, "Ready", job("Container other for pod default/p failed with exit code 42 matching FailJob rule at index 5")),
-            ("main", 6, "Ready", Verdict::FailIndex),
+            ("main", 6, "Ready", FailureAction::FailIndex),
             ("main", 1, "ConfigIssue", job("Pod default/p has condition ConfigIssue matching FailJob rule at index 3")),
-            ("main", 7, "Ready", Verdict::Count),
-            // No rule is about a container that did well.
-            ("main", 0, "Ready", Verdict::Count),
+            ("main", 7, "Ready", FailureAction::Count),
+            // No rule matches a container that exited with 0.
+            ("main", 0, "Ready", FailureAction::Count),
         ] {
             for list in ["containerStatuses", "initContainerStatuses"] {
                 let pod = failed(container, code, condition, list);
-                assert_eq!(judge(Some(&policy), &pod), verdict, "{container} {code} {condition} {list}");
-                assert_eq!(judge(None, &pod), Verdict::Count);
+                assert_eq!(match_failure_policy(Some(&policy), &pod), failure_action, "{container} {code} {condition} {list}");
+                assert_eq!(match_failure_policy(None, &pod), FailureAction::Count);
             }
         }
     }
 
     #[test]
-    fn some_successes_are_enough() {
+    fn the_first_success_rule_that_is_met_is_reported() {
         for (rules, succeeded, expected) in [
             (json!([{"succeededCount": 2}]), "3", None),
             (json!([{"succeededCount": 2}]), "3,7", Some(0)),
@@ -131,8 +131,8 @@ mod tests {
             (json!([{"succeededCount": 0}]), "", None),
         ] {
             let policy: SuccessPolicy = serde_json::from_value(json!({"rules": rules})).unwrap();
-            assert_eq!(enough(Some(&policy), &Indexes::parse(succeeded, 10), 10), expected, "{rules} {succeeded}");
+            assert_eq!(match_success_policy(Some(&policy), &Indexes::parse(succeeded, 10), 10), expected, "{rules} {succeeded}");
         }
-        assert_eq!(enough(None, &Indexes::parse("0-9", 10), 10), None);
+        assert_eq!(match_success_policy(None, &Indexes::parse("0-9", 10), 10), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Deletes Jobs some time after they have ended, if they ask for it.
+//! The TTL-after-finished controller: deletes a finished Job once its `ttlSecondsAfterFinished` has passed.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use kube::api::PropagationPolicy;
 use tricorn_client::{Clock, Deletion, Informer, Key, Next, Objects, RequestError};
 
 use super::plan::finished;
-use crate::framework::{Builder, Context, Failure};
+use crate::framework::{Builder, Context, ControllerError};
 
 struct Controller {
     objects: Objects,
@@ -18,13 +18,13 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(crate) async fn run(context: Context) -> Result<(), Failure> {
+pub(crate) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "ttl_jobs_to_delete");
     let this = Arc::new(Controller { objects: context.objects(), clock: context.clock.clone(), jobs: builder.watches() });
     builder.reconcile(this, reconcile).await
 }
 
-/// When an ended Job goes, if it does.
+/// When the Job expires; `None` if it is not finished or has no TTL.
 fn expiry(job: &Job) -> Option<Timestamp> {
     let seconds = job.spec.as_ref()?.ttl_seconds_after_finished?;
     let end = finished(job)??;
@@ -50,7 +50,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_ended_jobs_expire() {
+    fn only_finished_jobs_with_a_ttl_expire() {
         let job = |spec: serde_json::Value, conditions: serde_json::Value| -> Job {
             serde_json::from_value(json!({"metadata": {}, "spec": spec, "status": {"conditions": conditions}})).unwrap()
         };

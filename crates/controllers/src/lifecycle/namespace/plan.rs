@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conditions_say_what_remains_and_keep_their_time() {
+    fn conditions_list_the_remaining_content_and_keep_their_transition_time() {
         let remaining = vec![Remaining { resource: "pods".into(), count: 2, finalizers: vec!["example.com/hold".into(); 2] }];
         let progress = Progress { is_discovered: true, remaining, failures: Vec::new() };
         let mut conditions = Vec::new();

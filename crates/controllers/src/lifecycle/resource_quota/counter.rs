@@ -9,6 +9,7 @@ use kube::core::{ApiResource, DynamicObject};
 use kube::{Api, ResourceExt};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tracing::{debug, warn};
 use tricorn_client::{Change, Informer, Key, MetadataInformer, Queue, RequestError, Subscription};
 
 use super::{enqueue, not_older_than, plan};
@@ -40,7 +41,7 @@ impl ObjectCounter {
         Self { context, quotas, queue, watches: Mutex::default() }
     }
 
-    /// The number of objects in the namespace: from the cache, or at least as new as `version`. `None` if it cannot be found out.
+    /// The number of objects in the namespace: from the cache, or at least as new as `version`. `None` if they cannot be listed.
     pub(super) async fn count(
         &self,
         group: &str,
@@ -50,11 +51,14 @@ impl ObjectCounter {
     ) -> Result<Option<usize>, RequestError> {
         let Some((informer, resource)) = self.informer(group, plural).await? else { return Ok(None) };
         if let Some(version) = version {
-            // A page of one object says how many more there are.
+            // A page of one object reports the number of the others in `remainingItemCount`.
             let api: Api<DynamicObject> = Api::namespaced_with(self.context.client.clone(), namespace, &resource);
             let page = api.list_metadata(&not_older_than(version).limit(1)).await;
-            // A resource that cannot be read, for example for want of an encryption key, must not keep the others from being counted.
-            let page = page.inspect_err(|error| tracing::warn!(%error, plural, namespace, "failed to count objects for a quota"));
+            // A resource that cannot be read, for example because an encryption key is missing, must not block counting the others.
+            let page = page.inspect_err(|error| match error {
+                kube::Error::Api(status) if status.code == 404 => debug!(%error, plural, namespace, "quota resource is no longer served"),
+                _ => warn!(%error, plural, namespace, "failed to count objects for a quota"),
+            });
             let remaining = |count: Option<i64>| count.and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
             return Ok(page.ok().map(|page| page.items.len() + remaining(page.metadata.remaining_item_count)));
         }
@@ -68,7 +72,7 @@ impl ObjectCounter {
         let (name, now) = ((group.to_owned(), plural.to_owned()), self.context.clock.instant());
         if self.watches.lock().get(&name).is_none_or(|watch| watch.discovered + DISCOVERY_TTL <= now) {
             let (served, is_complete) = discovery::resources(&self.context.client).await?;
-            let mut countable = served.into_iter().filter(|found| found.namespaced && found.offers(&["list", "watch"]));
+            let mut countable = served.into_iter().filter(|found| found.namespaced && found.supports(&["list", "watch"]));
             let mut watches = self.watches.lock();
             match countable.find(|found| found.resource.group == group && found.resource.plural == plural) {
                 Some(found) => match watches.get_mut(&name).filter(|watch| watch.resource == found.resource) {

@@ -1,9 +1,9 @@
-//! What a quota's status should say. Pure.
+//! Computes the status of a ResourceQuota. Pure.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{ResourceQuota, ResourceQuotaStatus};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Written;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use serde_json::Value;
 use tricorn_meta::{Quantity, Timestamp};
 use tricorn_schema::usage::{Amounts, add, counted_in, matches, overdue_at, usage};
@@ -23,7 +23,7 @@ pub(super) struct Recount {
     pub(super) status: ResourceQuotaStatus,
     /// When a terminating pod stops counting, which no watch reports.
     pub(super) next: Option<Timestamp>,
-    /// Some resource is unknown.
+    /// Whether the usage of some resource is unknown.
     pub(super) incomplete: bool,
 }
 
@@ -68,7 +68,7 @@ pub(super) fn recount(quota: &ResourceQuota, inventory: &BTreeMap<(&str, &str), 
     for name in hard.keys() {
         if is_known(name) {
             let sum = sums.get(name).copied().unwrap_or(Quantity::ZERO);
-            used.insert(name.clone(), Written(sum.to_string()));
+            used.insert(name.clone(), ApiQuantity(sum.to_string()));
         } else if let Some(before) = known.get(name) {
             used.insert(name.clone(), before.clone());
         }
@@ -79,7 +79,7 @@ pub(super) fn recount(quota: &ResourceQuota, inventory: &BTreeMap<(&str, &str), 
 
 /// Whether two statuses are equal, comparing quantities by value.
 pub(super) fn same(old: Option<&ResourceQuotaStatus>, new: &ResourceQuotaStatus) -> bool {
-    let read = |list: Option<&BTreeMap<String, Written>>| -> Option<BTreeMap<String, Option<Quantity>>> {
+    let read = |list: Option<&BTreeMap<String, ApiQuantity>>| -> Option<BTreeMap<String, Option<Quantity>>> {
         list.map(|list| list.iter().map(|(name, amount)| (name.clone(), amount.0.parse().ok())).collect())
     };
     old.is_some_and(|old| read(old.hard.as_ref()) == read(new.hard.as_ref()) && read(old.used.as_ref()) == read(new.used.as_ref()))
@@ -88,9 +88,9 @@ pub(super) fn same(old: Option<&ResourceQuotaStatus>, new: &ResourceQuotaStatus)
 /// Whether `new` reports less than the quota's status does, or reports a resource for the first time.
 pub(super) fn lowers(quota: &ResourceQuota, new: &ResourceQuotaStatus) -> bool {
     let known = quota.status.as_ref().and_then(|status| status.used.as_ref());
-    let amount = |amount: &Written| amount.0.parse::<Quantity>().ok();
+    let amount = |amount: &ApiQuantity| amount.0.parse::<Quantity>().ok();
     let is_less =
-        |(name, now): (&String, &Written)| known.and_then(|known| known.get(name)).is_none_or(|before| amount(now) < amount(before));
+        |(name, now): (&String, &ApiQuantity)| known.and_then(|known| known.get(name)).is_none_or(|before| amount(now) < amount(before));
     new.used.iter().flatten().any(is_less)
 }
 
@@ -145,9 +145,9 @@ mod tests {
     #[test]
     fn a_stuck_terminating_pod_stops_counting_after_its_grace_period() {
         let quota = quota(json!({"hard": {"pods": "5"}}), json!({}));
-        let mut leaving = pod("1");
-        leaving["metadata"] = json!({"deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": 30});
-        let inventory = || [(("", "pods"), Inventory::Objects(vec![leaving.clone()]))].into();
+        let mut terminating = pod("1");
+        terminating["metadata"] = json!({"deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": 30});
+        let inventory = || [(("", "pods"), Inventory::Objects(vec![terminating.clone()]))].into();
         let first = recount(&quota, &inventory(), now());
         assert_eq!((used(&first), first.next), (json!({"pods": "1"}), Some(now().plus_seconds(30))));
         let later = recount(&quota, &inventory(), now().plus_seconds(31));
@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn quantities_are_compared_by_value() {
         let status = |cpu: &str| ResourceQuotaStatus {
-            hard: Some([("cpu".to_owned(), Written(cpu.to_owned()))].into()),
+            hard: Some([("cpu".to_owned(), ApiQuantity(cpu.to_owned()))].into()),
             used: Some(BTreeMap::new()),
         };
         assert!(same(Some(&status("1")), &status("1000m")));

@@ -99,8 +99,8 @@ impl Desired {
     }
 }
 
-/// The new content of each of `existing`, followed by that of further slices; at least one in all. Known endpoints stay where they are,
-/// and new ones fill the gaps.
+/// Returns the new endpoints of each `existing` slice, then those of any new slices, and always at least one list. Known endpoints
+/// stay in their slice, and new ones first fill the free capacity.
 fn distribute(endpoints: &[Endpoint], existing: &[Arc<EndpointSlice>], max: usize) -> Vec<Vec<Endpoint>> {
     fn identity(endpoint: &Endpoint) -> (&[String], Option<&String>) {
         (&endpoint.addresses, endpoint.target_ref.as_ref().and_then(|target| target.uid.as_ref()))
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_service_takes_several_slices_and_gaps_are_filled() {
+    fn a_large_service_takes_several_slices_and_free_capacity_is_reused() {
         let large = desired("IPv4", 80, 0..250);
         assert_eq!(
             Vec::from_iter(large.plan(Vec::new()).create.iter().map(|slice| slice.endpoints.as_ref().unwrap().len())),

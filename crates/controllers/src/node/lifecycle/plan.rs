@@ -13,10 +13,10 @@ const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 
 /// The conditions that a kubelet posts, which become Unknown when its heartbeats stop.
-const POSTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
+const KUBELET_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
 /// Taints that follow from a condition being True.
-const FROM_CONDITIONS: [(&str, &str); 4] = [
+const CONDITION_TAINTS: [(&str, &str); 4] = [
     ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
     ("DiskPressure", "node.kubernetes.io/disk-pressure"),
     ("PIDPressure", "node.kubernetes.io/pid-pressure"),
@@ -28,7 +28,7 @@ pub(super) fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondit
     node.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == kind)
 }
 
-/// "True", "False", or "Unknown".
+/// The status of the node's Ready condition: "True", "False" or "Unknown".
 pub(super) fn readiness(node: &Node) -> &str {
     condition(node, "Ready").map_or("Unknown", |ready| ready.status.as_str())
 }
@@ -37,7 +37,7 @@ pub(super) fn readiness(node: &Node) -> &str {
 pub(super) fn unknown_conditions(node: &Node, now: Timestamp) -> Option<Vec<NodeCondition>> {
     let mut all = node.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
     let mut changed = false;
-    for kind in POSTED {
+    for kind in KUBELET_CONDITIONS {
         match all.iter_mut().find(|condition| condition.type_ == kind) {
             Some(known) if known.status == "Unknown" => {}
             Some(known) => {
@@ -70,37 +70,37 @@ pub(super) fn desired_taints(node: &Node, evict: bool, now: Timestamp) -> Vec<Ta
     let managed = |taint: &Taint| {
         let by_condition = taint.effect == "NoSchedule"
             && ([NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&taint.key.as_str())
-                || FROM_CONDITIONS.iter().any(|(_, key)| *key == taint.key));
-        by_condition || evicts_for_readiness(taint)
+                || CONDITION_TAINTS.iter().any(|(_, key)| *key == taint.key));
+        by_condition || is_readiness_eviction_taint(taint)
     };
-    let mut wanted: Vec<(&str, &str)> = Vec::new();
-    let trouble = match readiness(node) {
+    let mut missing: Vec<(&str, &str)> = Vec::new();
+    let readiness_taint = match readiness(node) {
         "True" => None,
         "False" => Some(NOT_READY),
         _ => Some(UNREACHABLE),
     };
-    if let Some(key) = trouble {
-        wanted.push((key, "NoSchedule"));
+    if let Some(key) = readiness_taint {
+        missing.push((key, "NoSchedule"));
         if evict {
-            wanted.push((key, "NoExecute"));
+            missing.push((key, "NoExecute"));
         }
     }
-    for (kind, key) in FROM_CONDITIONS {
+    for (kind, key) in CONDITION_TAINTS {
         if condition(node, kind).is_some_and(|condition| condition.status == "True") {
-            wanted.push((key, "NoSchedule"));
+            missing.push((key, "NoSchedule"));
         }
     }
     if spec.unschedulable == Some(true) {
-        wanted.push((UNSCHEDULABLE, "NoSchedule"));
+        missing.push((UNSCHEDULABLE, "NoSchedule"));
     }
     let mut all: Vec<Taint> = Vec::new();
     for taint in present {
-        if !managed(&taint) || wanted.iter().any(|(key, effect)| *key == taint.key && *effect == taint.effect) {
-            wanted.retain(|(key, effect)| !(*key == taint.key && *effect == taint.effect));
+        if !managed(&taint) || missing.iter().any(|(key, effect)| *key == taint.key && *effect == taint.effect) {
+            missing.retain(|(key, effect)| !(*key == taint.key && *effect == taint.effect));
             all.push(taint);
         }
     }
-    all.extend(wanted.into_iter().map(|(key, effect)| Taint {
+    all.extend(missing.into_iter().map(|(key, effect)| Taint {
         key: key.to_owned(),
         effect: effect.to_owned(),
         value: None,
@@ -111,14 +111,14 @@ pub(super) fn desired_taints(node: &Node, evict: bool, now: Timestamp) -> Vec<Ta
 
 /// Whether the node has a NoExecute taint for not being ready.
 pub(super) fn is_evicting(node: &Node) -> bool {
-    taints(node).iter().any(evicts_for_readiness)
+    taints(node).iter().any(is_readiness_eviction_taint)
 }
 
-fn evicts_for_readiness(taint: &Taint) -> bool {
+fn is_readiness_eviction_taint(taint: &Taint) -> bool {
     taint.effect == "NoExecute" && [NOT_READY, UNREACHABLE].contains(&taint.key.as_str())
 }
 
-/// The time between evicting one node and the next; `None` stops evictions. If most nodes are not ready, the fault is probably not theirs.
+/// The minimum time between the evictions of two nodes; `None` stops evictions. If most nodes are unready, a partition is more likely.
 /// The numbers are upstream's defaults of `--node-eviction-rate`, `--unhealthy-zone-threshold`, `--large-cluster-size-threshold` and
 /// `--secondary-node-eviction-rate`, with all nodes in one zone.
 pub(super) fn eviction_interval(not_ready: usize, nodes: usize) -> Option<Duration> {
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taint_that_stays_keeps_its_time() {
+    fn an_existing_taint_keeps_its_time_added() {
         let first = node("False", false, json!([]));
         let mut second = first.clone();
         second.spec.as_mut().unwrap().taints = Some(desired_taints(&first, true, at(10)));
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_makes_conditions_unknown_once() {
+    fn missing_heartbeats_make_conditions_unknown_once() {
         let mut node = node("True", false, json!([]));
         let conditions = unknown_conditions(&node, at(50)).unwrap();
         let ready = conditions.iter().find(|condition| condition.type_ == "Ready").unwrap();

@@ -12,9 +12,9 @@ use tricorn_client::volumes::{self, BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTE
 const BETA_STORAGE_PROVISIONER: &str = "volume.beta.kubernetes.io/storage-provisioner";
 const DEFAULT_CLASS: [&str; 2] = ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 
-/// The next step for a claim.
+/// What the binder does next with a claim.
 #[derive(Debug, PartialEq)]
-pub(super) enum Step<'a> {
+pub(super) enum ClaimAction<'a> {
     /// Bind it to this volume, or complete the binding.
     Bind(&'a PersistentVolume),
     /// Give it the default class, which did not exist when it was created.
@@ -40,36 +40,36 @@ pub(super) fn choose<'a>(
     claim: &PersistentVolumeClaim,
     candidates: &'a [Arc<PersistentVolume>],
     classes: &'a [Arc<StorageClass>],
-) -> Step<'a> {
+) -> ClaimAction<'a> {
     // A volume bound now would be released, and perhaps deleted, without ever having been used.
     if claim.metadata.deletion_timestamp.is_some() {
-        return Step::Pending(None);
+        return ClaimAction::Pending(None);
     }
     let class_name = volumes::claim_class(claim);
     let class = classes.iter().find(|class| class.metadata.name.as_deref() == Some(class_name));
     let delayed = class.is_some_and(|class| class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"));
     let eligible = candidates.iter().map(Arc::as_ref).filter(|volume| !delayed || volumes::is_reserved_for(volume, claim));
     if let Some(volume) = volumes::find_matching_volume(claim, eligible, None) {
-        return Step::Bind(volume);
+        return ClaimAction::Bind(volume);
     }
     if volumes::requested_class(claim).is_none()
         && let Some(default) = default_class(classes)
     {
-        return Step::AssignClass(default);
+        return ClaimAction::AssignClass(default);
     }
-    let failed = |message| Step::Pending(Some((EventKind::Warning, "ProvisioningFailed", message)));
+    let failed = |message| ClaimAction::Pending(Some((EventKind::Warning, "ProvisioningFailed", message)));
     match class {
         None if class_name.is_empty() => {
             let message = "no persistent volumes available for this claim and no storage class is set";
-            Step::Pending(Some((EventKind::Normal, "FailedBinding", message.to_owned())))
+            ClaimAction::Pending(Some((EventKind::Normal, "FailedBinding", message.to_owned())))
         }
         None => failed(format!("storageclass.storage.k8s.io {class_name:?} not found")),
-        Some(_) if delayed && !claim.annotations().contains_key(SELECTED_NODE) => Step::AwaitConsumer,
+        Some(_) if delayed && !claim.annotations().contains_key(SELECTED_NODE) => ClaimAction::AwaitConsumer,
         Some(class) if class.provisioner.starts_with("kubernetes.io/") => failed(format!(
             "no volume plugin matched name: {}; create a matching PersistentVolume or use a class with a provisioner",
             class.provisioner
         )),
-        Some(class) => Step::Provision(&class.provisioner),
+        Some(class) => ClaimAction::Provision(&class.provisioner),
     }
 }
 
@@ -82,29 +82,29 @@ fn default_class(classes: &[Arc<StorageClass>]) -> Option<&str> {
 }
 
 /// Checks a claim against the volume that it names, which is `None` if there is no such volume.
-pub(super) fn check<'a>(claim: &PersistentVolumeClaim, volume: Option<&'a PersistentVolume>) -> Step<'a> {
+pub(super) fn check<'a>(claim: &PersistentVolumeClaim, volume: Option<&'a PersistentVolume>) -> ClaimAction<'a> {
     let was_bound = claim.annotations().contains_key(BIND_COMPLETED);
-    let warning = |reason, message| Step::Pending(Some((EventKind::Warning, reason, message)));
+    let warning = |reason, message| ClaimAction::Pending(Some((EventKind::Warning, reason, message)));
     let Some(volume) = volume else {
         return match volumes::volume_name(claim) {
-            _ if !was_bound => Step::Pending(None),
-            Some(_) => Step::Lost("ClaimLost", "Bound claim has lost its PersistentVolume. Data on the volume is lost!"),
-            None => Step::Lost("ClaimLost", "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!"),
+            _ if !was_bound => ClaimAction::Pending(None),
+            Some(_) => ClaimAction::Lost("ClaimLost", "Bound claim has lost its PersistentVolume. Data on the volume is lost!"),
+            None => ClaimAction::Lost("ClaimLost", "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!"),
         };
     };
     let is_free = super::volume::claim_ref(volume).is_none();
     if volumes::is_reserved_for(volume, claim) || (is_free && was_bound) {
-        Step::Bind(volume)
+        ClaimAction::Bind(volume)
     } else if was_bound {
-        Step::Lost("ClaimMisbound", "Two claims are bound to the same volume, this one is bound incorrectly")
+        ClaimAction::Lost("ClaimMisbound", "Two claims are bound to the same volume, this one is bound incorrectly")
     } else if !is_free {
         warning("FailedBinding", format!("volume {:?} already bound to a different claim.", volume.name_any()))
     } else if claim.metadata.deletion_timestamp.is_some() {
-        Step::Pending(None)
+        ClaimAction::Pending(None)
     } else if let Err(mismatch) = volumes::check_match(volume, claim) {
         warning("VolumeMismatch", format!("Cannot bind to requested volume {:?}: {mismatch}", volume.name_any()))
     } else {
-        Step::Bind(volume)
+        ClaimAction::Bind(volume)
     }
 }
 

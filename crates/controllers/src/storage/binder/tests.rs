@@ -85,7 +85,7 @@ async fn a_claim_gets_a_later_default_class_and_is_provisioned_for_its_first_con
     h.create::<StorageClass>(json!({"metadata": metadata, "provisioner": "example.com/p", "volumeBindingMode": "WaitForFirstConsumer"}))
         .await;
     h.wait_event("WaitForFirstConsumer").await;
-    h.settle().await;
+    h.wait_idle().await;
     assert!(!claim_in(&h, "c", "Pending").await.annotations().contains_key(STORAGE_PROVISIONER));
     assert_eq!(volumes::claim_class(&claim_in(&h, "classless", "Pending").await), "");
 
@@ -100,7 +100,7 @@ async fn a_claim_gets_a_later_default_class_and_is_provisioned_for_its_first_con
 
     h.delete::<PersistentVolumeClaim>("c").await;
     volume_in(&h, "made", "Released").await;
-    h.settle().await;
+    h.wait_idle().await;
     volume_in(&h, "made", "Released").await;
 }
 
@@ -118,7 +118,7 @@ async fn a_released_volume_follows_its_policy_and_no_new_claim_takes_it() {
     h.wait_event("VolumeFailedDelete").await;
     h.wait_event("VolumeFailedRecycle").await;
     h.create::<PersistentVolumeClaim>(pvc("retain", &json!({}))).await;
-    h.settle().await;
+    h.wait_idle().await;
     claim_in(&h, "retain", "Pending").await;
     h.patch::<PersistentVolume>("retain", json!({"spec": {"claimRef": null}})).await;
     claim_in(&h, "retain", "Bound").await;
@@ -198,9 +198,9 @@ fn a_volume_is_not_released_while_its_claim_may_exist() {
         volume["metadata"]["annotations"] = json!({PROVISIONED_BY: "example.com/p"});
         from_value(volume).unwrap()
     };
-    assert_eq!(volume::plan(&provisioned(reference(&claim)), Some(&claim)), volume::Step::Wait);
-    assert_eq!(volume::plan(&provisioned(json!({"name": "c", "uid": "u"})), None), volume::Step::Wait);
-    assert_eq!(volume::plan(&provisioned(reference(&claim)), None), volume::Step::Release);
+    assert_eq!(volume::plan(&provisioned(reference(&claim)), Some(&claim)), VolumeAction::Wait);
+    assert_eq!(volume::plan(&provisioned(json!({"name": "c", "uid": "u"})), None), VolumeAction::Wait);
+    assert_eq!(volume::plan(&provisioned(reference(&claim)), None), VolumeAction::Release);
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn a_claim_that_is_being_deleted_takes_no_volume() {
     volume["status"] = json!({"phase": "Available"});
     let free = [Arc::new(from_value::<PersistentVolume>(volume).unwrap())];
     let mut claim = pvc("c", &json!({}));
-    assert_eq!(claim::choose(&from_value(claim.clone()).unwrap(), &free, &[]), claim::Step::Bind(&free[0]));
+    assert_eq!(claim::choose(&from_value(claim.clone()).unwrap(), &free, &[]), ClaimAction::Bind(&free[0]));
     claim["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
-    assert_eq!(claim::choose(&from_value(claim).unwrap(), &free, &[]), claim::Step::Pending(None));
+    assert_eq!(claim::choose(&from_value(claim).unwrap(), &free, &[]), ClaimAction::Pending(None));
 }

@@ -5,9 +5,9 @@ use kube::ResourceExt;
 use tricorn_client::Key;
 use tricorn_client::volumes::{self, BOUND_BY_CONTROLLER, Mismatch, PROVISIONED_BY};
 
-/// The next step for a volume.
+/// What the binder does next with a volume.
 #[derive(Debug, PartialEq)]
-pub(super) enum Step {
+pub(super) enum VolumeAction {
     /// Nothing, or nothing until the claim or a provisioner acts.
     Wait,
     /// Set the phase Available or Bound.
@@ -34,29 +34,29 @@ pub(super) fn claim_key(volume: &PersistentVolume) -> Option<Key> {
     Some(Key::new(part(&reference.namespace)?, part(&reference.name)?))
 }
 
-/// Decides about a volume. `claim` is the claim that was found at its [`claim_key`].
-pub(super) fn plan(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -> Step {
+/// Decides the action for a volume. `claim` is the claim that was found at its [`claim_key`].
+pub(super) fn plan(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -> VolumeAction {
     let Some(uid) = claim_ref(volume).and_then(|reference| reference.uid.as_ref()).filter(|uid| !uid.is_empty()) else {
-        return Step::Phase("Available");
+        return VolumeAction::Phase("Available");
     };
     let Some(claim) = claim.filter(|claim| claim.metadata.uid.as_ref() == Some(uid)) else {
         return match volumes::volume_phase(volume) {
             // A reference without a namespace or a name cannot be looked up, so nothing proves that its claim is gone.
-            _ if claim_key(volume).is_none() => Step::Wait,
-            "Failed" => Step::Wait,
+            _ if claim_key(volume).is_none() => VolumeAction::Wait,
+            "Failed" => VolumeAction::Wait,
             "Released" => reclaim(volume),
-            _ => Step::Release,
+            _ => VolumeAction::Release,
         };
     };
     match volumes::volume_name(claim) {
         None => match volumes::check_match(volume, claim) {
-            Ok(()) | Err(Mismatch::StorageClass) => Step::Wait,
-            Err(mismatch) => Step::Mismatch(mismatch),
+            Ok(()) | Err(Mismatch::StorageClass) => VolumeAction::Wait,
+            Err(mismatch) => VolumeAction::Mismatch(mismatch),
         },
-        Some(name) if volume.metadata.name.as_deref() == Some(name) => Step::Phase("Bound"),
+        Some(name) if volume.metadata.name.as_deref() == Some(name) => VolumeAction::Phase("Bound"),
         // It was provisioned for a claim that found another volume first. It keeps its reference, so that it is deleted with the claim.
-        Some(_) if policy(volume) == "Delete" && provisioner(volume).is_some() && !is_bound_by_controller(volume) => Step::Wait,
-        Some(_) => Step::Unbind,
+        Some(_) if policy(volume) == "Delete" && provisioner(volume).is_some() && !is_bound_by_controller(volume) => VolumeAction::Wait,
+        Some(_) => VolumeAction::Unbind,
     }
 }
 
@@ -75,20 +75,20 @@ fn provisioner(volume: &PersistentVolume) -> Option<&String> {
     annotated.chain(driver).find(|name| !name.is_empty() && !name.starts_with("kubernetes.io/"))
 }
 
-fn reclaim(volume: &PersistentVolume) -> Step {
+fn reclaim(volume: &PersistentVolume) -> VolumeAction {
     match policy(volume) {
-        "Delete" if provisioner(volume).is_none() => Step::Fail(
+        "Delete" if provisioner(volume).is_none() => VolumeAction::Fail(
             "VolumeFailedDelete",
             "no deletable volume plugin matched: this volume has no provisioner that could delete it. \
              Its data is untouched; remove the data and the PersistentVolume by hand",
         ),
         // Upstream runs `rm -rf` in a pod on any node, which for a hostPath volume may be another node's directory.
-        "Recycle" => Step::Fail(
+        "Recycle" => VolumeAction::Fail(
             "VolumeFailedRecycle",
             "the deprecated reclaim policy Recycle is not supported. The volume's data is untouched; \
              clear it by hand and remove spec.claimRef to use the volume again",
         ),
-        _ => Step::Wait,
+        _ => VolumeAction::Wait,
     }
 }
 

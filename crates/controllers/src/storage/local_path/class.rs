@@ -8,7 +8,7 @@ use kube::api::{ListParams, ObjectMeta};
 use tricorn_client::{Deletion, Key, Next, Objects, RequestError};
 
 use super::PROVISIONER;
-use crate::framework::{Builder, Context, Failure};
+use crate::framework::{Builder, Context, ControllerError};
 
 pub(super) const NAME: &str = "local-path";
 pub(super) const IS_DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
@@ -19,7 +19,7 @@ struct Controller {
     enabled: bool,
 }
 
-pub(super) async fn run(context: &Context) -> Result<(), Failure> {
+pub(super) async fn run(context: &Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(context, "local-path-class").workers(1);
     let classes = builder.reads::<StorageClass>();
     builder.on_change(&classes, |_, queue| queue.add(Key::new("", NAME)));

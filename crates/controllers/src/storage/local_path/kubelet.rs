@@ -9,8 +9,8 @@ use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-/// A deletion that takes longer goes on at the node, and a later request finds it done.
-const DEADLINE: Duration = Duration::from_secs(30);
+/// A deletion that takes longer continues on the node, and a later request finds it done.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The volume directories on the nodes. Both operations can be repeated. An error is the cause, for an event.
 pub(super) trait Directories: Send + Sync {
@@ -23,7 +23,7 @@ pub(super) trait Directories: Send + Sync {
 pub(super) struct Kubelets(pub kube::Client);
 
 #[derive(serde::Deserialize)]
-struct Answer {
+struct VolumeResponse {
     path: String,
 }
 
@@ -34,12 +34,12 @@ impl Kubelets {
         }
         let uri = format!("/api/v1/nodes/{}/proxy/localVolumes/{volume}{query}", node.name_any());
         let request = http::Request::builder().method(method).uri(uri).body(Vec::new()).map_err(|error| error.to_string())?;
-        match tokio::time::timeout(DEADLINE, self.0.request::<Answer>(request)).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, self.0.request::<VolumeResponse>(request)).await {
             Ok(Ok(answer)) => Ok(answer.path),
             Ok(Err(kube::Error::Api(status))) if status.code == 404 => Err("its kubelet has no local storage; upgrade its agent".into()),
             Ok(Err(kube::Error::Api(status))) => Err(status.message),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("its kubelet did not answer within {DEADLINE:?}")),
+            Err(_) => Err(format!("its kubelet did not answer within {}s", REQUEST_TIMEOUT.as_secs())),
         }
     }
 }

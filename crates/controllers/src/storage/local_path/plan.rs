@@ -1,4 +1,4 @@
-//! The provisioner's decisions.
+//! Validates claims, builds their PersistentVolumes, and decides when a volume is reclaimed. Pure.
 
 use k8s_openapi::api::core::v1::{
     LocalVolumeSource, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume, PersistentVolumeClaim,
@@ -83,11 +83,11 @@ pub(super) fn volume(claim: &PersistentVolumeClaim, class: &StorageClass, node: 
     }
 }
 
-/// What to do about a volume.
+/// How to reclaim a volume.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Reclaim {
     Nothing,
-    /// Let the object go, and keep the data.
+    /// Allow the PersistentVolume to be deleted, and keep the data.
     RemoveFinalizer,
     /// Delete the data and then the object, if the claim with this UID is gone.
     DeleteData {

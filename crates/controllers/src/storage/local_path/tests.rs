@@ -50,7 +50,7 @@ async fn start(config: Config) -> (Harness, Arc<FakeNodes>) {
     })
     .await;
     harness.create::<Node>(json!({"metadata": {"name": "w1"}})).await;
-    harness.settle().await;
+    harness.wait_idle().await;
     (harness, nodes)
 }
 
@@ -85,20 +85,20 @@ async fn a_volume_is_held_until_its_claim_and_then_its_data_are_gone() {
     assert_eq!(spec["nodeAffinity"]["required"]["nodeSelectorTerms"][0]["matchExpressions"][0]["values"], json!(["w1"]));
 
     h.delete::<PersistentVolume>(&name).await;
-    h.settle().await;
+    h.wait_idle().await;
     set_phase(&h, &name, "Released").await;
     h.restart().await;
-    h.settle().await;
+    h.wait_idle().await;
     assert_eq!(nodes.paths.lock().len(), 1, "the claim exists, whatever the phase says");
 
     nodes.is_down.store(true, Ordering::Relaxed);
     h.delete::<PersistentVolumeClaim>("data").await;
-    h.advance(RETRY).await;
+    h.advance(RETRY_INTERVAL).await;
     assert!(h.wait_event("VolumeFailedDelete").await.message.unwrap().contains("on node w1: connection refused"));
     assert!(h.get::<PersistentVolume>(&name).await.is_some());
 
     nodes.is_down.store(false, Ordering::Relaxed);
-    h.advance(RETRY).await;
+    h.advance(RETRY_INTERVAL).await;
     h.wait_gone::<PersistentVolume>(&name).await;
     assert!(nodes.paths.lock().is_empty());
 }
@@ -158,10 +158,10 @@ async fn the_class_yields_to_another_default_and_to_its_user() {
 
     h.patch::<StorageClass>(class::NAME, json!({"metadata": {"annotations": {class::IS_DEFAULT: "false"}}})).await;
     h.restart().await;
-    h.settle().await;
+    h.wait_idle().await;
     assert!(!is_default(&h).await);
 
-    // A cluster from before the upgrade.
+    // A cluster that already has another default class.
     h.stop().await;
     h.delete::<StorageClass>(class::NAME).await;
     h.create::<StorageClass>(json!({"metadata": {"name": "own", "annotations": {class::IS_DEFAULT: "true"}}, "provisioner": "a.b/c"}))
@@ -176,6 +176,6 @@ async fn when_disabled_it_removes_only_its_own_class() {
     h.create::<StorageClass>(json!({"metadata": {"name": class::NAME}, "provisioner": PROVISIONER})).await;
     h.wait_gone::<StorageClass>(class::NAME).await;
     h.create::<StorageClass>(json!({"metadata": {"name": class::NAME}, "provisioner": "rancher.io/local-path"})).await;
-    h.settle().await;
+    h.wait_idle().await;
     assert!(h.get::<StorageClass>(class::NAME).await.is_some());
 }

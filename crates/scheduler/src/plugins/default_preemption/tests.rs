@@ -61,13 +61,13 @@ fn some_pods_are_not_eligible() {
 }
 
 #[test]
-fn the_least_important_pods_go_and_no_more_than_needed() {
+fn the_fewest_and_lowest_priority_pods_are_preempted() {
     let full = cluster(&[("a", "w1", 5, "2"), ("b", "w1", 1, "2"), ("c", "w2", 5, "2"), ("d", "w2", 4, "2")]);
     assert_eq!(outcome(&pod("p", 10, "2"), &full), Ok(("w1".into(), vec!["b".into()])));
 }
 
 #[test]
-fn equals_are_left_alone() {
+fn pods_of_equal_priority_are_not_preempted() {
     let full = cluster(&[("a", "w1", 5, "4"), ("b", "w2", 5, "4")]);
     assert_eq!(
         outcome(&pod("p", 5, "2"), &full),
@@ -76,7 +76,7 @@ fn equals_are_left_alone() {
 }
 
 #[test]
-fn a_pod_that_fits_no_empty_node_preempts_nobody() {
+fn a_pod_that_fits_no_empty_node_does_not_preempt() {
     let full = cluster(&[("a", "w1", 1, "4"), ("b", "w2", 1, "4")]);
     assert_eq!(
         outcome(&pod("p", 5, "64"), &full),
@@ -85,13 +85,13 @@ fn a_pod_that_fits_no_empty_node_preempts_nobody() {
 }
 
 /// Priority, CPUs, app, the kind of constraint, the app that it selects, and its topology key.
-type Shape = (i32, u8, u8, u8, u8, &'static str);
+type PodParams = (i32, u8, u8, u8, u8, &'static str);
 
-fn shapes() -> impl Strategy<Value = Shape> {
+fn pod_params() -> impl Strategy<Value = PodParams> {
     (0..4, 0..3_u8, 0..2_u8, 0..6_u8, 0..2_u8, prop::sample::select(&["zone", "host"][..]))
 }
 
-fn pod_of_shape(name: &str, (priority, cpu, app, constraint, others, key): Shape) -> Arc<PodInfo> {
+fn pod_from_params(name: &str, (priority, cpu, app, constraint, others, key): PodParams) -> Arc<PodInfo> {
     let mut pod = pod(name, priority, &cpu.to_string());
     pod["metadata"]["labels"] = json!({"app": app.to_string()});
     let mut term = json!({"topologyKey": key, "labelSelector": {"matchLabels": {"app": others.to_string()}}});
@@ -130,17 +130,17 @@ fn by_recounting(pod: &PodInfo, cluster: &Cache, info: &NodeInfo) -> Vec<String>
 
 proptest! {
     #[test]
-    fn incremental_counts_find_the_same_victims_as_recounting(incoming in shapes(), there in vec((0..4_u8, shapes()), 0..14)) {
+    fn incremental_counts_find_the_same_victims_as_recounting(incoming in pod_params(), existing in vec((0..4_u8, pod_params()), 0..14)) {
         let mut cluster = Cache::default();
         for n in 0..4 {
             let labels = json!({"host": n.to_string(), "zone": (n / 2).to_string()});
             let node = json!({"metadata": {"name": n.to_string(), "labels": labels}, "status": {"allocatable": {"cpu": "4", "pods": "9"}}});
             cluster.set_node(Arc::new(serde_json::from_value(node).unwrap()));
         }
-        for (n, (node, shape)) in there.into_iter().enumerate() {
-            cluster.set_pod(pod_of_shape(&n.to_string(), shape), &node.to_string());
+        for (n, (node, params)) in existing.into_iter().enumerate() {
+            cluster.set_pod(pod_from_params(&n.to_string(), params), &node.to_string());
         }
-        let pod = pod_of_shape("incoming", incoming);
+        let pod = pod_from_params("incoming", incoming);
         let mut filters = Filters::new(&pod, &cluster).unwrap();
         let mut budgets = Budgets { cache: &cluster, by_namespace: HashMap::new() };
         for info in cluster.nodes() {

@@ -15,7 +15,7 @@ use super::is_bound;
 use crate::cache::{Assumption, Cache, NodeInfo, Storage};
 use crate::framework::Reservation;
 
-/// How often a write is tried while others keep changing the object.
+/// How many times a write is tried while other clients keep changing the object.
 const WRITE_ATTEMPTS: usize = 5;
 
 /// How one claim gets its volume.

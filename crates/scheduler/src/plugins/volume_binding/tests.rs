@@ -44,7 +44,7 @@ fn complete(driver: &mut Driver, claim_name: &str, volume_name: &str, node: &str
 }
 
 #[test]
-fn a_pod_that_could_not_start_preempts_nobody() {
+fn a_pod_with_unusable_volumes_does_not_preempt() {
     let deleting = with(claim("c"), "/metadata/deletionTimestamp", json!("2026-01-01T00:00:00Z"));
     let zoned_node = with(node("w1"), "/metadata/labels", json!({"host": "w1", "topology.kubernetes.io/zone": "a"}));
     let zoned_volume = with(volume("v", "w1"), "/metadata/labels", json!({"topology.kubernetes.io/zone": "b__c"}));

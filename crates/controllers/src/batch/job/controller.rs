@@ -1,4 +1,4 @@
-//! Executes the plan of a Job.
+//! Claims a Job's pods and executes its plan. Also removes the tracking finalizer from pods whose Job is gone.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,52 +11,55 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tricorn_client::{Change, Key, Next, RequestError};
 
-use super::backoff::Streak;
-use super::plan::{FAILURES, FINALIZER, IGNORED, INDEX, Plan, Start, finished, plan, tracked};
+use super::backoff::BackoffRecord;
+use super::plan::{
+    COMPLETION_INDEX, INDEX_FAILURE_COUNT, INDEX_IGNORED_FAILURE_COUNT, NewPod, Plan, TRACKING_FINALIZER, finished, has_tracking_finalizer,
+    plan,
+};
 use crate::framework::owners::{controller_of, controller_reference};
 use crate::framework::pod_control::{PodControl, Workload};
-use crate::framework::{Builder, Context, Failure, pods, templates};
+use crate::framework::{Builder, Context, ControllerError, pods, templates};
 
 /// Jobs that are reconciled at a time.
 const WORKERS: usize = 8;
-/// Variable that tells a container its index.
+/// The environment variable that holds a container's completion index.
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
-/// Longest prefix that the server puts a suffix to: a longer one would lose its index.
-const PREFIX_CHARACTERS: usize = 58;
+/// The API server truncates a longer `generateName`, which would cut off the index.
+const MAX_PREFIX_BYTES: usize = 58;
 
 impl Workload for Job {
     const COMPONENT: &str = "job-controller";
-    const POD_FINALIZER: Option<&str> = Some(FINALIZER);
+    const POD_FINALIZER: Option<&str> = Some(TRACKING_FINALIZER);
 
     fn label_selector(&self) -> Option<LabelSelector> {
         self.spec.as_ref()?.selector.clone()
     }
 
-    /// The plan has its own back-off for the pods that it can count. That leaves those that vanish without the finalizer.
+    /// The plan has its own back-off for tracked and terminated pods, so only pods that vanish without the finalizer count here.
     fn is_loss(pod: &Pod) -> bool {
-        !tracked(pod) && !pods::is_terminal(pod)
+        !has_tracking_finalizer(pod) && !pods::is_terminal(pod)
     }
 }
 
 struct Controller {
     control: Arc<PodControl<Job>>,
-    /// Of unfinished Jobs.
-    memories: Mutex<HashMap<Key, Memory>>,
+    /// The state of each unfinished Job.
+    states: Mutex<HashMap<Key, JobState>>,
 }
 
-/// What is known of a Job beyond the cache.
+/// What the controller remembers about a Job between syncs.
 #[derive(Clone, Default)]
-struct Memory {
+struct JobState {
     uid: Option<String>,
-    streak: Streak,
+    backoff_record: BackoffRecord,
     /// The revision of the last status that was written.
-    written: u64,
+    written_revision: u64,
 }
 
 /// Runs the controller until shutdown.
-pub(crate) async fn run(context: Context) -> Result<(), Failure> {
+pub(crate) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut jobs = Builder::new(&context, "job").workers(WORKERS);
-    let this = Arc::new(Controller { control: PodControl::new(&context, &mut jobs), memories: Mutex::default() });
+    let this = Arc::new(Controller { control: PodControl::new(&context, &mut jobs), states: Mutex::default() });
 
     // A second queue, of pods that still have the finalizer although no Job will count them.
     let mut orphans = Builder::new(&context, "job_orphan_pod");
@@ -75,7 +78,7 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
     tokio::try_join!(jobs.reconcile(this.clone(), Controller::reconcile), orphans.reconcile(this, Controller::release_orphan)).map(drop)
 }
 
-/// Other groups have Jobs too.
+/// Checks the API version too, since other groups also define a kind Job.
 fn is_job(owner: &OwnerReference) -> bool {
     owner.kind == "Job" && owner.api_version == "batch/v1"
 }
@@ -93,7 +96,7 @@ impl Controller {
     /// an orphan only once it is being deleted.
     fn is_orphan(&self, pod: &Pod) -> bool {
         let is_gone = |owner: &OwnerReference| is_job(owner) && pods::is_deleting(pod) && self.control.owner_of(pod).is_none();
-        tracked(pod) && controller_of(&pod.metadata).is_none_or(is_gone)
+        has_tracking_finalizer(pod) && controller_of(&pod.metadata).is_none_or(is_gone)
     }
 
     async fn release_orphan(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
@@ -105,43 +108,43 @@ impl Controller {
 
     async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
         let control = &self.control;
-        let Some(round) = control.begin(key.clone()).filter(|round| !is_managed_elsewhere(&round.owner)) else {
-            self.memories.lock().remove(&key);
+        let Some(sync) = control.begin_sync(key.clone()).filter(|sync| !is_managed_elsewhere(&sync.owner)) else {
+            self.states.lock().remove(&key);
             return Ok(Next::Done);
         };
-        let job = round.owner.as_ref();
-        let known = self.memories.lock().get(&key).filter(|known| known.uid == job.metadata.uid).cloned();
-        let mut memory = known.unwrap_or_else(|| Memory { uid: job.uid(), ..Memory::default() });
-        if revision(job) < memory.written {
-            // The cached status is stale, and would miss pods that the newer one has counted and released. That one queues the Job again.
+        let job = sync.owner.as_ref();
+        let known = self.states.lock().get(&key).filter(|known| known.uid == job.metadata.uid).cloned();
+        let mut state = known.unwrap_or_else(|| JobState { uid: job.uid(), ..JobState::default() });
+        if revision(job) < state.written_revision {
+            // The cached status is stale, and would miss pods that the newer one has counted. The newer one requeues the Job.
             return Ok(Next::Done);
         }
         let is_finished = finished(job).is_some();
-        let owned = if is_finished { control.pods.controlled_by(&job.uid().unwrap_or_default()) } else { control.claim(&round).await? };
-        let Plan { status, release, delete, create, look_again, events } =
-            plan(job, &owned, &mut memory.streak, round.is_settled, control.clock.now());
+        let owned = if is_finished { control.pods.controlled_by(&job.uid().unwrap_or_default()) } else { control.claim(&sync).await? };
+        let Plan { status, remove_finalizers, delete, create, requeue_after, events } =
+            plan(job, &owned, &mut state.backoff_record, sync.expectations_satisfied, control.clock.now());
         if is_finished {
-            self.memories.lock().remove(&key);
+            self.states.lock().remove(&key);
         } else {
-            self.memories.lock().insert(key.clone(), memory);
+            self.states.lock().insert(key.clone(), state);
         }
         if job.status.as_ref() != Some(&status) {
-            let written = revision(&control.objects.update_status(&Job { status: Some(status), ..job.clone() }).await?);
-            if let Some(memory) = self.memories.lock().get_mut(&key) {
-                memory.written = written;
+            let written_revision = revision(&control.objects.update_status(&Job { status: Some(status), ..job.clone() }).await?);
+            if let Some(state) = self.states.lock().get_mut(&key) {
+                state.written_revision = written_revision;
             }
             for (kind, reason, text) in events {
                 control.recorder.event(job, kind, &reason, text);
             }
         }
-        let released = futures::future::join_all(release.iter().map(|pod| self.remove_finalizer(pod))).await;
+        let released = futures::future::join_all(remove_finalizers.iter().map(|pod| self.remove_finalizer(pod))).await;
         released.into_iter().collect::<Result<(), _>>()?;
-        control.execute(&round, create.iter().map(|start| new_pod(job, start)).collect(), delete).await?;
-        Ok(control.next(&round, look_again))
+        control.execute(&sync, create.iter().map(|planned| new_pod(job, planned)).collect(), delete).await?;
+        Ok(control.next(&sync, requeue_after))
     }
 
     async fn remove_finalizer(&self, pod: &Pod) -> Result<(), RequestError> {
-        let (meta, others) = (&pod.metadata, Vec::from_iter(pod.finalizers().iter().filter(|finalizer| *finalizer != FINALIZER)));
+        let (meta, others) = (&pod.metadata, Vec::from_iter(pod.finalizers().iter().filter(|finalizer| *finalizer != TRACKING_FINALIZER)));
         let patch = json!({"metadata": {"uid": meta.uid, "resourceVersion": meta.resource_version, "finalizers": others}});
         match self.control.objects.merge::<Pod>(meta.namespace.as_deref(), pods::name(pod), patch).await {
             Err(error) if !error.is_gone() => Err(error),
@@ -150,28 +153,28 @@ impl Controller {
     }
 }
 
-fn new_pod(job: &Job, start: &Start) -> Pod {
+fn new_pod(job: &Job, planned: &NewPod) -> Pod {
     let empty = PodTemplateSpec::default();
     let template = job.spec.as_ref().map_or(&empty, |spec| &spec.template);
     let mut pod = templates::pod_from(template, job.metadata.namespace.as_deref().unwrap_or_default(), controller_reference(job));
-    if !tracked(&pod) {
-        pod.metadata.finalizers.get_or_insert_default().push(FINALIZER.to_owned());
+    if !has_tracking_finalizer(&pod) {
+        pod.metadata.finalizers.get_or_insert_default().push(TRACKING_FINALIZER.to_owned());
     }
-    let Some(index) = start.index else { return pod };
+    let Some(index) = planned.index else { return pod };
     let name = job.metadata.name.as_deref().unwrap_or_default();
-    let end = format!("-{index}-");
-    let room = PREFIX_CHARACTERS.saturating_sub(end.len());
-    pod.metadata.generate_name = Some(format!("{name:.room$}{end}"));
-    pod.labels_mut().insert(INDEX.to_owned(), index.to_string());
-    pod.annotations_mut().insert(INDEX.to_owned(), index.to_string());
-    if let Some((counted, ignored)) = start.failures {
-        pod.annotations_mut().insert(FAILURES.to_owned(), counted.to_string());
+    let suffix = format!("-{index}-");
+    let max_name_length = MAX_PREFIX_BYTES.saturating_sub(suffix.len());
+    pod.metadata.generate_name = Some(format!("{name:.max_name_length$}{suffix}"));
+    pod.labels_mut().insert(COMPLETION_INDEX.to_owned(), index.to_string());
+    pod.annotations_mut().insert(COMPLETION_INDEX.to_owned(), index.to_string());
+    if let Some((counted, ignored)) = planned.failures {
+        pod.annotations_mut().insert(INDEX_FAILURE_COUNT.to_owned(), counted.to_string());
         if ignored > 0 {
-            pod.annotations_mut().insert(IGNORED.to_owned(), ignored.to_string());
+            pod.annotations_mut().insert(INDEX_IGNORED_FAILURE_COUNT.to_owned(), ignored.to_string());
         }
     }
     let source = EnvVarSource {
-        field_ref: Some(ObjectFieldSelector { api_version: None, field_path: format!("metadata.labels['{INDEX}']") }),
+        field_ref: Some(ObjectFieldSelector { api_version: None, field_path: format!("metadata.labels['{COMPLETION_INDEX}']") }),
         ..EnvVarSource::default()
     };
     let variable = EnvVar { name: INDEX_VARIABLE.to_owned(), value_from: Some(source), value: None };
@@ -193,10 +196,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_know_their_index() {
+    fn an_indexed_pod_gets_its_index_in_name_labels_and_environment() {
         let name = "j".repeat(60);
         let template = json!({
-            "metadata": {"labels": {"a": "b"}, "finalizers": [FINALIZER]},
+            "metadata": {"labels": {"a": "b"}, "finalizers": [TRACKING_FINALIZER]},
             "spec": {
                 "hostname": "h",
                 "containers": [{"name": "c"}, {"name": "own", "env": [{"name": INDEX_VARIABLE, "value": "x"}]}],
@@ -205,19 +208,19 @@ mod tests {
         });
         let job = json!({"metadata": {"name": name, "namespace": "default", "uid": "u"}, "spec": {"template": template}});
         let job: Job = serde_json::from_value(job).unwrap();
-        let plain = new_pod(&job, &Start::default());
-        assert_eq!((plain.finalizers(), plain.labels().len(), plain.annotations().len()), (&[FINALIZER.to_owned()][..], 1, 0));
-        let pod = new_pod(&job, &Start { index: Some(7), failures: Some((2, 0)) });
+        let plain = new_pod(&job, &NewPod::default());
+        assert_eq!((plain.finalizers(), plain.labels().len(), plain.annotations().len()), (&[TRACKING_FINALIZER.to_owned()][..], 1, 0));
+        let pod = new_pod(&job, &NewPod { index: Some(7), failures: Some((2, 0)) });
         assert_eq!(pod.metadata.generate_name, Some(format!("{}-7-", "j".repeat(55))));
-        assert_eq!((pod.labels()[INDEX].as_str(), pod.annotations()[INDEX].as_str()), ("7", "7"));
-        assert_eq!((pod.annotations()[FAILURES].as_str(), pod.annotations().get(IGNORED)), ("2", None));
+        assert_eq!((pod.labels()[COMPLETION_INDEX].as_str(), pod.annotations()[COMPLETION_INDEX].as_str()), ("7", "7"));
+        assert_eq!((pod.annotations()[INDEX_FAILURE_COUNT].as_str(), pod.annotations().get(INDEX_IGNORED_FAILURE_COUNT)), ("2", None));
         let spec = pod.spec.unwrap();
         assert_eq!(spec.hostname, Some(format!("{name}-7")));
         let path = |container: &k8s_openapi::api::core::v1::Container| {
             let source = container.env.as_ref().unwrap()[0].value_from.clone();
             source.map(|source| source.field_ref.unwrap().field_path)
         };
-        let label = Some(format!("metadata.labels['{INDEX}']"));
+        let label = Some(format!("metadata.labels['{COMPLETION_INDEX}']"));
         let paths: Vec<_> = spec.containers.iter().chain(spec.init_containers.iter().flatten()).map(path).collect();
         assert_eq!(paths, [label.clone(), None, label]);
     }

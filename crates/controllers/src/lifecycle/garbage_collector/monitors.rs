@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tracing::warn;
+use tracing::{debug, info, warn};
 use tricorn_client::{Change, MetadataInformer, Queue, RequestError, Subscription};
 
 use super::Collector;
-use super::graph::{Node, Work};
+use super::graph::{Node, WorkItem};
 use crate::framework::Context;
 use crate::lifecycle::discovery::{self, ServedResource};
 
-/// How long to wait for the first lists. Starting without them is safe, but costs a request for each owner that they would have shown.
+/// How long to wait for the first lists. Starting without them is safe, but costs a request for each owner that is not cached.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay between a change of a CustomResourceDefinition and discovery, which takes a moment to show it.
 const DISCOVERY_DELAY: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ const DISCOVERY_RETRY: Duration = Duration::from_secs(30);
 /// Whether objects of this resource are garbage collected. Events are not: there are many, and they expire.
 pub(super) fn is_collected(found: &ServedResource) -> bool {
     let is_event = found.resource.plural == "events" && matches!(found.resource.group.as_str(), "" | "events.k8s.io");
-    found.offers(&["list", "watch", "delete"]) && !is_event
+    found.supports(&["list", "watch", "delete"]) && !is_event
 }
 
 struct Monitor {
@@ -36,7 +36,7 @@ struct Monitor {
 pub(super) struct Monitors {
     context: Context,
     collector: Arc<Collector>,
-    queue: Queue<Work>,
+    queue: Queue<WorkItem>,
     /// By the resource's qualified name.
     running: HashMap<String, Monitor>,
     discovery_changed: Arc<Notify>,
@@ -45,7 +45,7 @@ pub(super) struct Monitors {
 
 impl Monitors {
     /// Starts the watches and waits for their first lists.
-    pub(super) async fn start(context: Context, collector: Arc<Collector>, queue: Queue<Work>) -> Result<Self, RequestError> {
+    pub(super) async fn start(context: Context, collector: Arc<Collector>, queue: Queue<WorkItem>) -> Result<Self, RequestError> {
         let mut this = Self { context, collector, queue, running: HashMap::new(), discovery_changed: Arc::default(), is_complete: false };
         this.refresh().await?;
         let synced = async {
@@ -57,8 +57,9 @@ impl Monitors {
             () = synced => {}
             () = this.context.shutdown.cancelled() => {}
             () = this.context.clock.sleep(SYNC_TIMEOUT) => {
-                let unsynced = this.running.iter().filter(|(_, monitor)| !monitor.informer.is_synced()).map(|(name, _)| name);
-                warn!(resources = ?Vec::from_iter(unsynced), "starting garbage collection before these resources could be listed");
+                let unsynced = this.running.iter().filter(|(_, monitor)| !monitor.informer.is_synced());
+                let resources = Vec::from_iter(unsynced.map(|(name, _)| name.as_str())).join(",");
+                warn!(%resources, "timed out listing resources; starting garbage collection without them");
             }
         }
         Ok(this)
@@ -66,19 +67,25 @@ impl Monitors {
 
     /// Repeats discovery whenever the served resources may have changed.
     pub(super) async fn follow_discovery(mut self) {
+        let mut is_failing = false;
         loop {
             tokio::select! {
                 () = self.discovery_changed.notified() => self.context.clock.sleep(DISCOVERY_DELAY).await,
                 () = self.context.clock.sleep(DISCOVERY_RETRY), if !self.is_complete => {}
             }
-            if let Err(error) = self.refresh().await {
-                warn!(%error, "garbage collector failed to discover resources; retrying");
-                self.is_complete = false;
+            let result = self.refresh().await;
+            match (&result, is_failing) {
+                (Err(error), false) => warn!(%error, "garbage collector failed to discover resources; retrying"),
+                (Err(error), true) => debug!(%error, "garbage collector failed to discover resources; retrying"),
+                (Ok(()), true) => info!("garbage collector discovery recovered"),
+                (Ok(()), false) => {}
             }
+            is_failing = result.is_err();
+            self.is_complete &= !is_failing;
         }
     }
 
-    /// Makes the watches match discovery. While a group fails to answer, nothing is taken to have been removed.
+    /// Starts and stops watches to match discovery. While discovery of a group fails, no resource is treated as removed.
     async fn refresh(&mut self) -> Result<(), RequestError> {
         let (resources, is_complete) = discovery::resources(&self.collector.client).await?;
         self.is_complete = is_complete;

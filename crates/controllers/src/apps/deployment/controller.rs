@@ -1,4 +1,4 @@
-//! Executes the steps of a Deployment's plan.
+//! Claims a Deployment's ReplicaSets and executes its plan.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ use kube::core::{Selector, SelectorExt};
 use serde_json::json;
 use tricorn_client::{Change, Clock, Deletion, EventKind, Informer, Key, Next, Objects, Recorder, RequestError};
 
-use super::numbers::size;
-use super::plan::{Step, plan};
-use super::revisions::{REVISION, Sets, same_template};
+use super::plan::{Action, plan};
+use super::revisions::{REVISION, ReplicaSets, same_template};
+use super::scaling::size;
 use super::status;
 use crate::framework::owners::{claim_all, claim_candidates, controller_key, controller_of};
-use crate::framework::{Builder, Context, Failure, labels};
+use crate::framework::{Builder, Context, ControllerError, labels};
 
 /// Deployments that are reconciled at a time.
 const WORKERS: usize = 8;
@@ -29,7 +29,7 @@ struct Controller {
 }
 
 /// Runs the controller until shutdown.
-pub(crate) async fn run(context: Context) -> Result<(), Failure> {
+pub(crate) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "deployment").workers(WORKERS);
     let this = Arc::new(Controller {
         objects: context.objects(),
@@ -49,7 +49,7 @@ pub(crate) async fn run(context: Context) -> Result<(), Failure> {
             matching.for_each(|deployment| queue.add(Key::of(deployment.as_ref())));
         }
     });
-    // A Recreate rollout goes on when the last old pod is gone.
+    // A Recreate rollout continues when the last old pod is deleted.
     let sets = this.sets.clone();
     builder.on_change(&this.pods, move |change, queue| {
         if let Change::Deleted(pod) = change
@@ -77,21 +77,21 @@ impl Controller {
         let candidates = claim_candidates(&self.sets, deployment.as_ref());
         let owned = claim_all(&self.objects, candidates, deployment.as_ref(), None, |set| selector.matches(set.labels())).await?;
         let all_pods: Vec<_> = owned.iter().filter_map(|set| set.uid()).flat_map(|uid| self.pods.controlled_by(&uid)).collect();
-        let sets = Sets::of(&deployment, owned);
+        let sets = ReplicaSets::of(&deployment, owned);
         let mut latest = deployment.as_ref().clone();
-        for step in plan(&deployment, &sets, &all_pods, self.clock.now()) {
-            self.execute(&mut latest, step).await?;
+        for action in plan(&deployment, &sets, &all_pods, self.clock.now()) {
+            self.execute(&mut latest, action).await?;
         }
-        Ok(Next::earliest([status::look_again(&deployment, &latest.status.unwrap_or_default(), self.clock.now())]))
+        Ok(Next::earliest([status::requeue_after(&deployment, &latest.status.unwrap_or_default(), self.clock.now())]))
     }
 
-    /// Executes one step, and keeps `deployment` at the version that the step has written. Every write names that version: conditions
-    /// follow from the previous ones, and stale ones from the cache would undo that a rollout has begun.
-    async fn execute(&self, deployment: &mut Deployment, step: Step) -> Result<(), RequestError> {
+    /// Executes one action, and updates `deployment` to the version written. Each write is conditional on that version: new conditions
+    /// are derived from the previous ones, so a stale cached status could erase the start of a rollout.
+    async fn execute(&self, deployment: &mut Deployment, action: Action) -> Result<(), RequestError> {
         let namespace = deployment.metadata.namespace.as_deref();
-        match step {
-            Step::Create(set) => self.create(deployment, &set).await,
-            Step::Scale { set, to, annotations } => {
+        match action {
+            Action::Create(set) => self.create(deployment, &set).await,
+            Action::Scale { set, to, annotations } => {
                 let version = &set.metadata.resource_version;
                 let patch = json!({
                     "metadata": {"annotations": annotations, "resourceVersion": version},
@@ -101,7 +101,7 @@ impl Controller {
                 self.report_scaling(deployment, &set.name_any(), size(&set), to);
                 Ok(())
             }
-            Step::Inherit { set, annotations, min_ready_seconds } => {
+            Action::UpdateNewSet { set, annotations, min_ready_seconds } => {
                 let version = &set.metadata.resource_version;
                 let patch = json!({
                     "metadata": {"annotations": annotations, "resourceVersion": version},
@@ -109,16 +109,16 @@ impl Controller {
                 });
                 self.objects.merge::<ReplicaSet>(namespace, &set.name_any(), patch).await.map(|_| ())
             }
-            Step::NoteRevision(revision) => {
+            Action::SetRevision(revision) => {
                 // Through the status subresource, which does not raise the generation.
                 deployment.annotations_mut().insert(REVISION.to_owned(), revision);
                 self.write_status(deployment).await
             }
-            Step::Delete(set) => {
+            Action::Delete(set) => {
                 let deletion = Deletion::of_uid(set.uid().unwrap_or_default());
                 self.objects.delete::<ReplicaSet>(namespace, &set.name_any(), &deletion).await
             }
-            Step::Status(status) => {
+            Action::UpdateStatus(status) => {
                 deployment.status = Some(*status);
                 self.write_status(deployment).await
             }
@@ -132,9 +132,9 @@ impl Controller {
 
     async fn create(&self, deployment: &Deployment, set: &ReplicaSet) -> Result<(), RequestError> {
         match self.objects.create(set).await {
-            Ok(made) => {
-                if size(&made) > 0 {
-                    self.report_scaling(deployment, &made.name_any(), 0, size(&made));
+            Ok(created) => {
+                if size(&created) > 0 {
+                    self.report_scaling(deployment, &created.name_any(), 0, size(&created));
                 }
                 Ok(())
             }
@@ -149,13 +149,14 @@ impl Controller {
         }
     }
 
-    /// The name is taken: by our own set that the cache has not shown yet, or by another template with the same hash.
+    /// Handles AlreadyExists. The name belongs either to our own ReplicaSet, which is not cached yet, or to another template with the
+    /// same hash, in which case `collisionCount` is raised.
     async fn resolve_name_clash(&self, deployment: &Deployment, set: &ReplicaSet, error: RequestError) -> Result<(), RequestError> {
         let namespace = deployment.metadata.namespace.as_deref();
-        let Some(there) = self.objects.get::<ReplicaSet>(namespace, &set.name_any()).await? else { return Err(error) };
-        let ours = controller_of(&there.metadata).is_some_and(|owner| Some(&owner.uid) == deployment.metadata.uid.as_ref());
+        let Some(existing) = self.objects.get::<ReplicaSet>(namespace, &set.name_any()).await? else { return Err(error) };
+        let ours = controller_of(&existing.metadata).is_some_and(|owner| Some(&owner.uid) == deployment.metadata.uid.as_ref());
         let template = deployment.spec.as_ref().map(|spec| &spec.template);
-        if ours && template.is_some_and(|template| same_template(&there, template)) {
+        if ours && template.is_some_and(|template| same_template(&existing, template)) {
             return Ok(());
         }
         let mut updated = deployment.clone();

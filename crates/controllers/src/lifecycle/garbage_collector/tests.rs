@@ -1,4 +1,4 @@
-//! The collector against a real API server. Races are shown by giving a [`Collector`] a graph that lags behind.
+//! Tests the collector against a real API server. Races are reproduced by giving a [`Collector`] a stale graph.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use k8s_openapi::api::core::v1::{ConfigMap, Event, Namespace, Secret};
@@ -53,7 +53,7 @@ fn unwatched(client: kube::Client) -> Collector {
     Collector { client, recorder: Recorder::silent(), graph: Mutex::default(), resources }
 }
 
-/// Shows the collector an object, as its watch would.
+/// Adds an object to the collector's graph, as its watch would.
 fn observe<K: Kind>(collector: &Collector, object: &K) {
     let namespaced = object.namespace().is_some();
     let resource = Arc::new(ServedResource { resource: ApiResource::erase::<K>(&()), namespaced, verbs: Vec::new() });
@@ -75,13 +75,13 @@ async fn widget(h: &Harness) -> OwnerReference {
 }
 
 #[tokio::test]
-async fn dependents_go_with_their_last_owner() {
+async fn dependents_are_deleted_with_their_last_owner() {
     let h = Harness::start(&[COLLECTOR]).await;
     let (first, second) = (config_map(&h, "first", &[]).await, config_map(&h, "second", &[]).await);
     let child = config_map(&h, "child", &[&first, &second]).await;
     create::<Secret>(&h, "grandchild", &[&child]).await;
-    create::<Secret>(&h, "of-a-namesake", &[&OwnerReference { uid: "other".to_owned(), ..second.clone() }]).await;
-    h.wait_gone::<Secret>("of-a-namesake").await;
+    create::<Secret>(&h, "wrong-owner-uid", &[&OwnerReference { uid: "other".to_owned(), ..second.clone() }]).await;
+    h.wait_gone::<Secret>("wrong-owner-uid").await;
 
     h.delete::<ConfigMap>("first").await;
     h.wait_for::<ConfigMap>("child", |child| child.owner_references() == std::slice::from_ref(&second)).await;
@@ -93,27 +93,29 @@ async fn dependents_go_with_their_last_owner() {
 async fn references_across_namespaces_are_reported_and_harm_nothing_else() {
     let mut h = Harness::start(&[COLLECTOR]).await;
     let owner = config_map(&h, "owner", &[]).await;
-    h.settle().await;
+    h.wait_idle().await;
     create::<Namespace>(&h, "other", &[&owner]).await;
     create::<ClusterRole>(&h, "role", &[&owner]).await;
-    h.create::<ConfigMap>(json!({"metadata": {"name": "stranger", "namespace": "other", "ownerReferences": [owner]}})).await;
+    h.create::<ConfigMap>(json!({"metadata": {"name": "cross-namespace", "namespace": "other", "ownerReferences": [owner]}})).await;
     config_map(&h, "child", &[&owner]).await;
 
-    h.wait_gone::<ConfigMap>("other/stranger").await;
+    h.wait_gone::<ConfigMap>("other/cross-namespace").await;
     let reports = |event: &Event, name| {
         event.reason.as_deref() == Some("OwnerRefInvalidNamespace") && event.involved_object.name.as_deref() == Some(name)
     };
-    h.wait_list::<Event>(|events| ["other", "role", "stranger"].into_iter().all(|name| events.iter().any(|event| reports(event, name))))
-        .await;
+    h.wait_list::<Event>(|events| {
+        ["other", "role", "cross-namespace"].into_iter().all(|name| events.iter().any(|event| reports(event, name)))
+    })
+    .await;
     h.restart().await;
-    h.settle().await;
+    h.wait_idle().await;
     assert!(is_alive::<ConfigMap>(&h, "child").await);
 
     // A cluster-scoped object neither blocks its namespaced owner nor goes with it.
     delete(&h, "owner", PropagationPolicy::Foreground).await;
     h.wait_gone::<ConfigMap>("owner").await;
     h.restart().await;
-    h.settle().await;
+    h.wait_idle().await;
     assert!(h.get::<ConfigMap>("child").await.is_none());
     assert!(is_alive::<Namespace>(&h, "other").await && is_alive::<ClusterRole>(&h, "role").await);
 }
@@ -144,13 +146,13 @@ async fn an_owner_that_cannot_be_looked_up_keeps_its_dependents() {
 }
 
 #[tokio::test]
-async fn dependents_go_when_the_definition_of_their_owner_is_deleted() {
+async fn dependents_are_deleted_with_the_crd_of_their_owner() {
     let mut h = Harness::start(&[COLLECTOR]).await;
     let owner = widget(&h).await;
     config_map(&h, "child", &[&owner]).await;
     config_map(&h, "of-unknown-kind", &[&OwnerReference { kind: "Gadget".to_owned(), ..owner }]).await;
     h.restart().await;
-    h.settle().await;
+    h.wait_idle().await;
     h.delete::<CustomResourceDefinition>("widgets.example.com").await;
     h.wait_gone::<ConfigMap>("child").await;
     h.advance(RECHECK_INTERVAL).await;
@@ -160,7 +162,7 @@ async fn dependents_go_when_the_definition_of_their_owner_is_deleted() {
 #[tokio::test]
 async fn a_kind_that_is_defined_later_is_collected() {
     let h = Harness::start(&[COLLECTOR]).await;
-    h.settle().await;
+    h.wait_idle().await;
     widget(&h).await;
     let api = Api::<DynamicObject>::namespaced_with(h.client.clone(), "default", &resource("example.com/v1", "Widget").resource);
     let patch = json!({"metadata": {"ownerReferences": [config_map(&h, "owner", &[]).await]}});
@@ -254,11 +256,11 @@ async fn foreground_deletion_goes_from_the_bottom_up_and_spares_what_has_another
     let child = config_map(&h, "child", &[&owner]).await;
     config_map(&h, "shared", &[&owner, &other]).await;
     h.create::<Secret>(json!({"metadata": {"name": "grandchild", "ownerReferences": [child], "finalizers": [HOLD]}})).await;
-    h.settle().await;
+    h.wait_idle().await;
 
     delete(&h, "owner", PropagationPolicy::Foreground).await;
     h.wait_for::<Secret>("grandchild", |secret| secret.metadata.deletion_timestamp.is_some()).await;
-    h.settle().await;
+    h.wait_idle().await;
     assert!(h.get::<ConfigMap>("owner").await.is_some() && h.get::<ConfigMap>("child").await.is_some());
 
     h.patch::<Secret>("grandchild", json!({"metadata": {"finalizers": null}})).await;

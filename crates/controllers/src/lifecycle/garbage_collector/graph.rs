@@ -12,18 +12,19 @@ use crate::lifecycle::discovery::ServedResource;
 
 /// An item of the collector's queue.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Work {
+pub(super) enum WorkItem {
     /// Check the owners of the object with this UID.
     Collect(String),
     /// Finish the foreground and orphan deletions in this namespace, which is empty for cluster-scoped owners.
     Finalize(String),
 }
 
-impl fmt::Display for Work {
+impl fmt::Display for WorkItem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Collect(uid) => write!(f, "object {uid}"),
-            Self::Finalize(namespace) => write!(f, "owners in namespace {namespace:?}"),
+            Self::Finalize(namespace) if namespace.is_empty() => f.write_str("cluster-scoped owners"),
+            Self::Finalize(namespace) => write!(f, "owners in namespace {namespace}"),
         }
     }
 }
@@ -67,7 +68,7 @@ impl Node {
         is_deleting_with(self.meta(), FOREGROUND)
     }
 
-    /// Whether the object is being deleted and its dependents are to stay.
+    /// Whether the object is being deleted with the `orphan` finalizer, which keeps its dependents.
     pub(super) fn is_orphaning(&self) -> bool {
         is_deleting_with(self.meta(), ORPHAN)
     }
@@ -145,7 +146,7 @@ impl Graph {
     }
 
     /// Adds or updates an object, and returns the work that this causes.
-    pub(super) fn insert(&mut self, node: Node) -> Vec<Work> {
+    pub(super) fn insert(&mut self, node: Node) -> Vec<WorkItem> {
         let uid = node.uid().to_owned();
         let old = self.nodes.insert(uid.clone(), node.clone());
         let mut work = Vec::new();
@@ -157,7 +158,7 @@ impl Graph {
                 self.unlink(old, node.owners(), &mut work);
             }
             if !node.owners().iter().all(|reference| self.owner(reference, node.namespace()).is_some_and(|owner| !owner.is_waiting())) {
-                work.push(Work::Collect(uid.clone()));
+                work.push(WorkItem::Collect(uid.clone()));
             }
         }
         let state = |node: &Node| (node.is_waiting(), node.is_orphaning());
@@ -167,7 +168,7 @@ impl Graph {
             }
             let entry = (node.namespace().to_owned(), uid);
             if node.is_waiting() || node.is_orphaning() {
-                work.push(Work::Finalize(entry.0.clone()));
+                work.push(WorkItem::Finalize(entry.0.clone()));
                 self.finalizing.insert(entry);
             } else {
                 self.finalizing.remove(&entry);
@@ -177,7 +178,7 @@ impl Graph {
     }
 
     /// Removes an object whose deletion a watch reported.
-    pub(super) fn delete(&mut self, uid: &str) -> Vec<Work> {
+    pub(super) fn delete(&mut self, uid: &str) -> Vec<WorkItem> {
         if let Some(referenced) = self.referenced.get_mut(uid) {
             referenced.deleted = self.nodes.get(uid).cloned();
         }
@@ -185,13 +186,13 @@ impl Graph {
     }
 
     /// Removes the objects of a resource that is no longer watched. They may still exist.
-    pub(super) fn forget_resource(&mut self, resource: &Arc<ServedResource>) -> Vec<Work> {
+    pub(super) fn forget_resource(&mut self, resource: &Arc<ServedResource>) -> Vec<WorkItem> {
         let of_resource = self.nodes.values().filter(|node| Arc::ptr_eq(&node.resource, resource));
         let uids: Vec<String> = of_resource.map(|node| node.uid().to_owned()).collect();
         uids.iter().flat_map(|uid| self.remove(uid)).collect()
     }
 
-    fn remove(&mut self, uid: &str) -> Vec<Work> {
+    fn remove(&mut self, uid: &str) -> Vec<WorkItem> {
         let Some(node) = self.nodes.remove(uid) else { return Vec::new() };
         self.finalizing.remove(&(node.namespace().to_owned(), uid.to_owned()));
         let mut work = self.collect_dependents(uid).collect();
@@ -199,16 +200,16 @@ impl Graph {
         work
     }
 
-    fn collect_dependents(&self, uid: &str) -> impl Iterator<Item = Work> + use<'_> {
-        self.dependents(uid).map(|dependent| Work::Collect(dependent.uid().to_owned()))
+    fn collect_dependents(&self, uid: &str) -> impl Iterator<Item = WorkItem> + use<'_> {
+        self.dependents(uid).map(|dependent| WorkItem::Collect(dependent.uid().to_owned()))
     }
 
     /// Drops the references of `old` that are not in `kept`. A waiting owner may be unblocked by either kind.
-    fn unlink(&mut self, old: &Node, kept: &[OwnerReference], work: &mut Vec<Work>) {
+    fn unlink(&mut self, old: &Node, kept: &[OwnerReference], work: &mut Vec<WorkItem>) {
         let kept: HashSet<&String> = kept.iter().map(|reference| &reference.uid).collect();
         for reference in old.owners() {
             let waiting = self.get(&reference.uid).filter(|owner| owner.is_waiting());
-            work.extend(waiting.map(|owner| Work::Finalize(owner.namespace().to_owned())));
+            work.extend(waiting.map(|owner| WorkItem::Finalize(owner.namespace().to_owned())));
             if !kept.contains(&reference.uid)
                 && let Some(referenced) = self.referenced.get_mut(&reference.uid)
             {
@@ -233,7 +234,7 @@ impl Graph {
     pub(super) fn ready_to_finalize(&self, namespace: &str) -> Vec<Node> {
         let entries = self.finalizing.range((namespace.to_owned(), String::new())..).take_while(|(of, _)| of == namespace);
         let mut ready = Vec::new();
-        // Owners that wait only for other waiting owners, and who waits for each of those.
+        // Owners that wait only for other waiting owners, and the owners that each of those blocks.
         let mut deadlocked = HashMap::new();
         let mut awaited_by: HashMap<&str, Vec<&str>> = HashMap::new();
         let mut progressing = Vec::new();
@@ -261,7 +262,7 @@ impl Graph {
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
-    use crate::lifecycle::garbage::tests::resource;
+    use crate::lifecycle::garbage_collector::tests::resource;
     use serde_json::json;
 
     /// A ConfigMap whose UID is its name, with blocking references to `owners`, being deleted if it has a finalizer.
@@ -275,8 +276,8 @@ mod tests {
         Node { resource: resource("v1", "ConfigMap"), object: Arc::new(serde_json::from_value(json!({"metadata": metadata})).unwrap()) }
     }
 
-    fn collect(uid: &str) -> Work {
-        Work::Collect(uid.to_owned())
+    fn collect(uid: &str) -> WorkItem {
+        WorkItem::Collect(uid.to_owned())
     }
 
     fn ready(nodes: impl IntoIterator<Item = Node>) -> Vec<String> {
@@ -292,12 +293,12 @@ mod tests {
         assert_eq!(graph.insert(node("early", &["owner"], None)), [collect("early")]);
         assert_eq!(graph.insert(node("owner", &[], None)), []);
         assert_eq!(graph.insert(node("late", &["owner"], None)), []);
-        assert_eq!(graph.insert(node("other/stranger", &["owner"], None)), [collect("stranger")]);
-        assert_eq!(graph.delete("owner"), ["early", "late", "stranger"].map(collect));
+        assert_eq!(graph.insert(node("other/remote", &["owner"], None)), [collect("remote")]);
+        assert_eq!(graph.delete("owner"), ["early", "late", "remote"].map(collect));
     }
 
     #[test]
-    fn what_is_known_of_an_owner_holds_for_one_location_and_ends_with_its_last_dependent() {
+    fn an_absent_owner_is_cached_per_location_until_its_last_dependent_is_gone() {
         let mut graph = Graph::default();
         let child = node("child", &["owner"], None);
         graph.insert(node("owner", &[], None));
@@ -322,9 +323,9 @@ mod tests {
     }
 
     #[test]
-    fn a_waiting_owner_is_looked_at_when_a_dependent_leaves_it() {
+    fn a_waiting_owner_is_requeued_when_it_loses_a_dependent() {
         let mut graph = Graph::default();
-        let finalize = Work::Finalize("default".to_owned());
+        let finalize = WorkItem::Finalize("default".to_owned());
         graph.insert(node("a", &["owner"], None));
         graph.insert(node("b", &["owner"], None));
         assert_eq!(graph.insert(node("owner", &[], Some(FOREGROUND))), [collect("a"), collect("b"), finalize.clone()]);
@@ -336,12 +337,12 @@ mod tests {
     }
 
     #[test]
-    fn waiting_owners_go_from_the_bottom_up_unless_they_are_deadlocked() {
+    fn waiting_owners_are_finalized_bottom_up_unless_they_are_deadlocked() {
         let waiting = |name, owners: &[&str]| node(name, owners, Some(FOREGROUND));
         assert_eq!(ready([waiting("a", &[]), waiting("b", &["a"]), waiting("c", &["b"])]), ["c"]);
         assert_eq!(ready([waiting("a", &["c"]), waiting("b", &["a"]), waiting("c", &["b"])]), ["a", "b", "c"]);
         assert_eq!(ready([waiting("a", &["a"])]), ["a"]);
         assert_eq!(ready([waiting("a", &["b"]), waiting("b", &["a"]), node("leaf", &["b"], None)]), [""; 0]);
-        assert_eq!(ready([waiting("a", &[]), node("other/stranger", &["a"], None)]), ["a"]);
+        assert_eq!(ready([waiting("a", &[]), node("other/remote", &["a"], None)]), ["a"]);
     }
 }

@@ -1,7 +1,7 @@
-//! The garbage collector: deletes objects whose owners are gone, and carries out foreground and orphan deletion.
+//! The garbage collector: deletes objects whose owners are gone, and implements foreground and orphan deletion.
 //!
-//! The graph, which watches feed, only tells what to look at. Watches lag and do not advance together, so whatever cannot be undone
-//! rests on a fresh read: an owner is read before its dependent is deleted, and dependents are listed before their owner is released.
+//! The graph, which watches feed, only selects what to check. Watches lag independently of each other, so every irreversible step
+//! is based on a fresh read: an owner is read before its dependent is deleted, and dependents are listed before their owner is released.
 
 mod collect;
 mod finalize;
@@ -21,15 +21,15 @@ use parking_lot::{Mutex, RwLock};
 use serde_json::{Value, json};
 use tricorn_client::{EventKind, Next, Recorder, RequestError};
 
-use self::graph::{Graph, Node, Work};
+use self::graph::{Graph, Node, WorkItem};
 use self::monitors::Monitors;
 pub(super) use self::plan::{FOREGROUND, ORPHAN, has_finalizer};
 use super::dynamic::DynamicApi;
-use crate::framework::{Builder, Context, Failure};
+use crate::framework::{Builder, Context, ControllerError};
 use crate::lifecycle::discovery::ServedResource;
 
 const WORKERS: usize = 20;
-/// How soon to look again when no watch is sure to report the change that is awaited.
+/// How soon to requeue when no watch is certain to report the awaited change.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 struct Collector {
@@ -41,8 +41,8 @@ struct Collector {
 }
 
 /// Runs the controller until shutdown.
-pub(super) async fn run(context: Context) -> Result<(), Failure> {
-    let mut builder = Builder::<Work>::new(&context, "garbage_collector").workers(WORKERS);
+pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
+    let mut builder = Builder::<WorkItem>::new(&context, "garbage_collector").workers(WORKERS);
     let this = Arc::new(Collector::new(&context));
     let monitors = Monitors::start(context.clone(), this.clone(), builder.queue()).await?;
     builder.task(monitors.follow_discovery());
@@ -55,10 +55,10 @@ impl Collector {
         Self { client: context.client.clone(), recorder, graph: Mutex::default(), resources: RwLock::default() }
     }
 
-    async fn reconcile(self: Arc<Self>, work: Work) -> Result<Next, RequestError> {
+    async fn reconcile(self: Arc<Self>, work: WorkItem) -> Result<Next, RequestError> {
         match work {
-            Work::Collect(uid) => self.collect(&uid).await,
-            Work::Finalize(namespace) => self.finalize(&namespace).await,
+            WorkItem::Collect(uid) => self.collect(&uid).await,
+            WorkItem::Finalize(namespace) => self.finalize(&namespace).await,
         }
     }
 

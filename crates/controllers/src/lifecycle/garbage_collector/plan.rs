@@ -3,7 +3,7 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::PropagationPolicy;
 
-/// The finalizer of an owner that goes after the dependents that block it.
+/// The finalizer of an owner that is deleted only after its blocking dependents.
 pub(in crate::lifecycle) const FOREGROUND: &str = "foregroundDeletion";
 /// The finalizer of an owner whose dependents stay.
 pub(in crate::lifecycle) const ORPHAN: &str = "orphan";
@@ -34,7 +34,7 @@ pub(super) enum OwnerState {
 }
 
 impl OwnerState {
-    /// Whether this owner has given up its dependents.
+    /// Whether this owner no longer keeps its dependents alive.
     pub(super) fn releases(self) -> bool {
         matches!(self, Self::Waiting | Self::Absent)
     }

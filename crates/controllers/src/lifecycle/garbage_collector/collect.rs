@@ -51,7 +51,7 @@ impl Collector {
             if graph.owner(reference, namespace).is_some_and(|owner| !owner.is_waiting()) {
                 return Ok(OwnerState::Watched);
             }
-            // A CustomResourceDefinition goes right after its last object, and then nobody can be asked.
+            // A CustomResourceDefinition is removed right after its last object, and then the owner can no longer be looked up.
             let if_not_served = if graph.saw_deleted(reference, namespace) { OwnerState::Absent } else { OwnerState::Unknown };
             (graph.get(&reference.uid).is_some_and(|owner| !owner.can_own_in(namespace)), if_not_served)
         };

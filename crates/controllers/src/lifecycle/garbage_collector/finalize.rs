@@ -1,7 +1,7 @@
 //! Finishes foreground and orphan deletions by removing the owners' finalizers.
 //!
 //! The graph may lack a dependent that was created just before its owner was deleted. Releasing the owner then would get an orphan
-//! deleted, so the dependents are listed afresh first. All owners of a namespace that are ready share one such listing.
+//! deleted, so the dependents are listed from the API server first. All owners of a namespace that are ready share one such listing.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::framework::parallelize;
 use crate::lifecycle::discovery;
 use crate::lifecycle::dynamic::DynamicApi;
 
-/// How often a patch is tried on an object that keeps changing.
+/// How many times a patch is tried on an object that keeps changing.
 const PATCH_ATTEMPTS: usize = 5;
 
 /// Some owners and their dependents, as the API server listed them.
@@ -107,7 +107,7 @@ impl Collector {
         self.edit(owner, without_finalizer).await
     }
 
-    /// Patches the metadata with what `change` makes of it, and reads it again after a conflict.
+    /// Patches the metadata with the fields that `change` returns, and reads the object again after a conflict.
     async fn edit(&self, node: &Node, change: impl Fn(&ObjectMeta) -> Option<Value>) -> Result<(), RequestError> {
         let mut latest = Some(node.meta().clone());
         let mut attempts = 1;

@@ -1,28 +1,28 @@
-//! How many pods which ReplicaSet may have.
+//! Replica arithmetic of a Deployment: `maxSurge`, `maxUnavailable` and proportional scaling.
 
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-/// Annotation on a ReplicaSet: the replicas that its Deployment wanted when it was last scaled.
-pub(super) const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
-/// Annotation on a ReplicaSet: the most pods that its Deployment allowed then.
-pub(super) const MAXIMUM: &str = "deployment.kubernetes.io/max-replicas";
+/// Annotation on a ReplicaSet: the Deployment's `spec.replicas` when the ReplicaSet was last scaled.
+pub(super) const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
+/// Annotation on a ReplicaSet: the Deployment's `spec.replicas` plus `maxSurge` at that time.
+pub(super) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 
-/// Replicas that the Deployment wants.
-pub(super) fn wanted(deployment: &Deployment) -> i32 {
+/// The Deployment's `spec.replicas`.
+pub(super) fn desired_replicas(deployment: &Deployment) -> i32 {
     deployment.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
 }
 
-/// Whether old pods go before new ones come.
+/// Whether the strategy is `Recreate`: all old pods are deleted before new ones are created.
 pub(super) fn is_recreate(deployment: &Deployment) -> bool {
     let strategy = deployment.spec.as_ref().and_then(|spec| spec.strategy.as_ref());
     strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("Recreate")
 }
 
-/// A number, or a percentage of `total`, rounded up or down.
-pub(crate) fn scaled(value: Option<&IntOrString>, total: i32, round_up: bool, default: &IntOrString) -> i32 {
+/// Resolves an absolute number, or a percentage of `total` that is rounded up or down.
+pub(crate) fn resolve_int_or_percent(value: Option<&IntOrString>, total: i32, round_up: bool, default: &IntOrString) -> i32 {
     match value.unwrap_or(default) {
         IntOrString::Int(number) => *number,
         IntOrString::String(text) => {
@@ -34,26 +34,26 @@ pub(crate) fn scaled(value: Option<&IntOrString>, total: i32, round_up: bool, de
     }
 }
 
-/// How far the Deployment may go above and below what it wants: (maxSurge, maxUnavailable).
-pub(super) fn margins(deployment: &Deployment) -> (i32, i32) {
+/// Resolves `maxSurge` and `maxUnavailable` to numbers of pods.
+pub(super) fn surge_and_unavailable(deployment: &Deployment) -> (i32, i32) {
     if is_recreate(deployment) {
         return (0, 0);
     }
-    let wanted = wanted(deployment);
+    let desired = desired_replicas(deployment);
     let strategy = deployment.spec.as_ref().and_then(|spec| spec.strategy.as_ref());
     let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
     let quarter = IntOrString::String("25%".to_owned());
-    let surge = scaled(rolling.and_then(|r| r.max_surge.as_ref()), wanted, true, &quarter);
-    let unavailable = scaled(rolling.and_then(|r| r.max_unavailable.as_ref()), wanted, false, &quarter);
-    // Both zero would mean standing still.
+    let surge = resolve_int_or_percent(rolling.and_then(|r| r.max_surge.as_ref()), desired, true, &quarter);
+    let unavailable = resolve_int_or_percent(rolling.and_then(|r| r.max_unavailable.as_ref()), desired, false, &quarter);
+    // With both at zero the rollout could never progress.
     let unavailable = if surge == 0 && unavailable == 0 { 1 } else { unavailable };
     (surge, unavailable)
 }
 
-/// Pods that may be missing while a rollout goes on.
+/// How many pods may be unavailable during a rollout.
 pub(super) fn max_unavailable(deployment: &Deployment) -> i32 {
-    let wanted = wanted(deployment);
-    if is_recreate(deployment) || wanted == 0 { 0 } else { margins(deployment).1.min(wanted) }
+    let desired = desired_replicas(deployment);
+    if is_recreate(deployment) || desired == 0 { 0 } else { surge_and_unavailable(deployment).1.min(desired) }
 }
 
 /// Replicas in a ReplicaSet's spec.
@@ -75,38 +75,38 @@ fn annotation(set: &ReplicaSet, name: &str) -> Option<i32> {
     set.metadata.annotations.as_ref()?.get(name)?.parse().ok()
 }
 
-/// The replicas that were wanted when the set was last scaled.
+/// The value of the [`DESIRED_REPLICAS`] annotation.
 pub(super) fn desired_annotation(set: &ReplicaSet) -> Option<i32> {
-    annotation(set, DESIRED)
+    annotation(set, DESIRED_REPLICAS)
 }
 
-/// Pods that there may be during a rollout.
-pub(super) fn most(deployment: &Deployment) -> i32 {
-    wanted(deployment).saturating_add(margins(deployment).0)
+/// How many pods may exist during a rollout: `spec.replicas` plus `maxSurge`.
+pub(super) fn max_replicas(deployment: &Deployment) -> i32 {
+    desired_replicas(deployment).saturating_add(surge_and_unavailable(deployment).0)
 }
 
-/// The size that the newest ReplicaSet may take now. `new_size` is its present size, 0 if it does not exist yet;
-/// `all` is the size of all ReplicaSets together.
+/// The size that the new ReplicaSet may be scaled to. `new_size` is its current size, or 0 if it does not exist yet.
+/// `all` is the total size of all ReplicaSets.
 pub(super) fn new_set_size(deployment: &Deployment, new_size: i32, all: i32) -> i32 {
-    let wanted = wanted(deployment);
+    let desired = desired_replicas(deployment);
     if is_recreate(deployment) {
-        return wanted;
+        return desired;
     }
-    let allowed = most(deployment);
+    let allowed = max_replicas(deployment);
     if all >= allowed {
         return new_size;
     }
-    new_size + (allowed - all).min(wanted - new_size)
+    new_size + (allowed - all).min(desired - new_size)
 }
 
-/// Whether the ReplicaSet holds all that the Deployment wants, and all of it is available.
+/// Whether the ReplicaSet has all of the Deployment's replicas, and all of them are available.
 pub(super) fn is_saturated(deployment: &Deployment, set: Option<&Arc<ReplicaSet>>) -> bool {
-    let wanted = wanted(deployment);
-    set.is_some_and(|set| desired_annotation(set) == Some(wanted) && size(set) == wanted && available(set) == wanted)
+    let desired = desired_replicas(deployment);
+    set.is_some_and(|set| desired_annotation(set) == Some(desired) && size(set) == desired && available(set) == desired)
 }
 
-/// How much of `to_add` (negative when scaling down) the ReplicaSet takes, in proportion to its size; `added` is what
-/// others have taken.
+/// The ReplicaSet's share of `to_add` (negative when scaling down), in proportion to its size.
+/// `added` is the part that other ReplicaSets have already been given.
 pub(super) fn proportion(deployment: &Deployment, set: &ReplicaSet, to_add: i32, added: i32) -> i32 {
     if size(set) == 0 || to_add == 0 || to_add == added {
         return 0;
@@ -117,13 +117,13 @@ pub(super) fn proportion(deployment: &Deployment, set: &ReplicaSet, to_add: i32,
 }
 
 fn share(deployment: &Deployment, set: &ReplicaSet) -> i32 {
-    let wanted = wanted(deployment);
+    let desired = desired_replicas(deployment);
     let size = size(set);
-    if wanted == 0 {
+    if desired == 0 {
         return -size;
     }
-    let maximum = most(deployment);
-    let before = annotation(set, MAXIMUM)
+    let maximum = max_replicas(deployment);
+    let before = annotation(set, MAX_REPLICAS)
         .filter(|before| *before > 0)
         .or_else(|| deployment.status.as_ref().and_then(|status| status.replicas).filter(|before| *before > 0))
         .unwrap_or(maximum);
