@@ -120,7 +120,7 @@ impl Scheduler {
     /// preempting the same victims again.
     fn schedule(&mut self, pod: &Arc<PodInfo>, tie_break: TieBreak, now: Instant) -> Action {
         let result = self.cache.with_nominated(&self.nominator.ahead_of(pod), |cache| {
-            select_node(pod, cache, tie_break).map_err(|error| {
+            select_node(PLUGINS, pod, cache, tie_break).map_err(|error| {
                 let post_filter = PLUGINS.iter().find_map(|plugin| plugin.post_filter(pod, cache, &error));
                 (error, post_filter)
             })

@@ -41,7 +41,7 @@ async fn a_controller_that_panics_is_restarted_without_its_old_handlers() {
 
 #[tokio::test]
 async fn a_missing_object_is_a_warning_only_if_the_failure_persists() {
-    for (failures, expected_warnings) in [(2, 0), (9, 1)] {
+    for (failures, expected_warnings) in [(2, 0), (20, 1)] {
         let (log, calls) = (WarningLog::capture(), Arc::new(AtomicUsize::new(0)));
         let counted = calls.clone();
         let run = move |context: Context| {
@@ -58,10 +58,10 @@ async fn a_missing_object_is_a_warning_only_if_the_failure_persists() {
         let h = Harness::with_controllers(Config::default(), move |manager| manager.add("generic-garbage-collector", run.clone())).await;
 
         while calls.load(SeqCst) <= failures {
-            h.advance(Duration::from_secs(1)).await;
+            h.advance(Duration::from_mins(1)).await;
         }
 
-        assert_eq!(log.take().matches("default/missing").count().min(1), expected_warnings, "{failures} failures");
+        assert_eq!(log.take().lines().filter(|line| line.contains("default/missing")).count(), expected_warnings, "{failures} failures");
     }
 }
 

@@ -1,8 +1,7 @@
 //! Runs the stages from PreFilter to Score for one pod.
 
-use super::{Filter, FitError, Rejection};
+use super::{Filter, FitError, Plugin, Rejection};
 use crate::cache::{Cache, NodeInfo, PodInfo};
-use crate::plugins::PLUGINS;
 
 /// The search goes on until it has found at least this many feasible nodes.
 const MIN_FEASIBLE_NODES: usize = 100;
@@ -23,9 +22,9 @@ pub(crate) struct Filters<'a>(Vec<(&'static str, Box<dyn Filter<'a> + 'a>)>);
 
 impl<'a> Filters<'a> {
     /// Runs PreFilter.
-    pub(crate) fn new(pod: &'a PodInfo, cache: &'a Cache) -> Result<Self, Box<FitError>> {
+    pub(crate) fn new(plugins: &[&dyn Plugin], pod: &'a PodInfo, cache: &'a Cache) -> Result<Self, Box<FitError>> {
         let mut filters = Vec::new();
-        for plugin in PLUGINS {
+        for plugin in plugins {
             let filter = plugin.pre_filter(pod, cache).map_err(|why| FitError::from_pre_filter(cache.node_count(), plugin.name(), why))?;
             filters.extend(filter.map(|filter| (plugin.name(), filter)));
         }
@@ -44,11 +43,11 @@ impl<'a> Filters<'a> {
 }
 
 /// Returns the name of the best node for `pod`.
-pub(crate) fn select_node(pod: &PodInfo, cache: &Cache, tie_break: TieBreak) -> Result<String, Box<FitError>> {
-    let feasible = feasible_nodes(pod, cache, tie_break.start)?;
+pub(crate) fn select_node(plugins: &[&dyn Plugin], pod: &PodInfo, cache: &Cache, tie_break: TieBreak) -> Result<String, Box<FitError>> {
+    let feasible = feasible_nodes(plugins, pod, cache, tie_break.start)?;
     let mut totals = vec![0; feasible.len()];
     if feasible.len() > 1 {
-        for scorer in PLUGINS.iter().filter_map(|plugin| plugin.pre_score(pod, cache, &feasible)) {
+        for scorer in plugins.iter().filter_map(|plugin| plugin.pre_score(pod, cache, &feasible)) {
             scorer.add_to(&mut totals, &feasible);
         }
     }
@@ -58,10 +57,15 @@ pub(crate) fn select_node(pod: &PodInfo, cache: &Cache, tie_break: TieBreak) -> 
 }
 
 /// Returns at least one node.
-fn feasible_nodes<'a>(pod: &'a PodInfo, cache: &'a Cache, start: usize) -> Result<Vec<&'a NodeInfo>, Box<FitError>> {
+fn feasible_nodes<'a>(
+    plugins: &[&dyn Plugin],
+    pod: &'a PodInfo,
+    cache: &'a Cache,
+    start: usize,
+) -> Result<Vec<&'a NodeInfo>, Box<FitError>> {
     let mut error = FitError::new(cache.node_count());
     let Some(start) = start.checked_rem(cache.node_count()) else { return Err(error.into()) };
-    let filters = Filters::new(pod, cache)?;
+    let filters = Filters::new(plugins, pod, cache)?;
     let nodes = cache.nodes().skip(start).chain(cache.nodes().take(start));
     let passes = |node: &&NodeInfo| filters.filter(node).map_err(|(plugin, why)| error.record(node.name(), plugin, why)).is_ok();
     let feasible: Vec<&NodeInfo> = nodes.filter(passes).take(nodes_to_find(cache.node_count())).collect();

@@ -11,6 +11,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::jiff::Timestamp;
 use kube::core::{Selector, SelectorExt};
 
+use super::PLUGINS;
 use crate::cache::{Cache, NodeInfo, PodInfo, parse_selector};
 use crate::framework::{Filters, FitError, Plugin, PostFilterResult, Preemption};
 
@@ -62,7 +63,7 @@ fn find_preemption(pod: &PodInfo, cache: &Cache, error: &FitError) -> Result<Pre
             break;
         }
         if node.pods.iter().any(|other| other.priority < pod.priority)
-            && let Ok(filters) = filters.get_or_insert_with(|| Filters::new(pod, cache))
+            && let Ok(filters) = filters.get_or_insert_with(|| Filters::new(PLUGINS, pod, cache))
             && let Some(victims) = select_victims(pod, filters, node, &mut budgets)
         {
             candidates += 1;

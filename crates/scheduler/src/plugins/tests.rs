@@ -3,6 +3,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use tricorn_client::Key;
 
+use super::PLUGINS;
 use crate::cache::{Cache, PodInfo};
 use crate::framework::{TieBreak, select_node};
 use crate::testing::delta;
@@ -43,7 +44,7 @@ fn zoned(name: &str, zone: &str) -> Value {
 }
 
 fn schedule(pod: Value, cluster: &Cache) -> Result<String, String> {
-    select_node(&info(pod), cluster, TieBreak::default()).map_err(|error| error.to_string())
+    select_node(PLUGINS, &info(pod), cluster, TieBreak::default()).map_err(|error| error.to_string())
 }
 
 fn requesting_cpu(cpu: &str) -> Value {
@@ -157,7 +158,7 @@ fn pods_of_a_service_are_spread_by_default() {
     let mut cluster = cluster(json!([node("w1"), node("w2")]), json!([web("x", Some("w1")), other("y", "w2")]));
     cluster.services.apply(&delta(json!({"metadata": {"name": "web", "namespace": "default"}, "spec": {"selector": {"app": "web"}}})));
     for random in 0..4 {
-        assert_eq!(select_node(&info(web("p", None)), &cluster, TieBreak { start: 0, random }).unwrap(), "w2");
+        assert_eq!(select_node(PLUGINS, &info(web("p", None)), &cluster, TieBreak { start: 0, random }).unwrap(), "w2");
     }
 }
 
@@ -187,7 +188,7 @@ fn preferences_decide_between_equal_nodes() {
         let mut pod = web("p", None);
         pod["spec"]["affinity"] = json!({kind: {"preferredDuringSchedulingIgnoredDuringExecution": [preferred]}});
         for random in 0..2 {
-            assert_eq!(select_node(&info(pod.clone()), &zones, TieBreak { start: 0, random }).unwrap(), expected, "{kind}");
+            assert_eq!(select_node(PLUGINS, &info(pod.clone()), &zones, TieBreak { start: 0, random }).unwrap(), expected, "{kind}");
         }
     }
 }

@@ -18,7 +18,7 @@ fn cluster(pods: &[(&str, &str, i32, &str)]) -> Cache {
 
 fn outcome(incoming: &Value, cluster: &Cache) -> Result<(String, Vec<String>), String> {
     let incoming = info(incoming.clone());
-    let error = select_node(&incoming, cluster, TieBreak::default()).unwrap_err();
+    let error = select_node(PLUGINS, &incoming, cluster, TieBreak::default()).unwrap_err();
     match DefaultPreemption.post_filter(&incoming, cluster, &error).unwrap() {
         PostFilterResult::Preempt(found) => Ok((found.node, found.victims.iter().map(|victim| victim.key.name.clone()).collect())),
         PostFilterResult::Wait(reason) | PostFilterResult::Unschedulable(reason) => Err(reason),
@@ -109,7 +109,7 @@ fn pod_from_params(name: &str, (priority, cpu, app, constraint, others, key): Po
 
 /// The victims that are found by really removing pods, and running PreFilter again after each.
 fn by_recounting(pod: &PodInfo, cluster: &Cache, info: &NodeInfo) -> Vec<String> {
-    let fits = |cluster: &Cache| Filters::new(pod, cluster).unwrap().filter(cluster.node(info.name()).unwrap()).is_ok();
+    let fits = |cluster: &Cache| Filters::new(PLUGINS, pod, cluster).unwrap().filter(cluster.node(info.name()).unwrap()).is_ok();
     let take = |cluster: &mut Cache, other: &PodInfo| assert!(cluster.remove_pod(&other.key).is_some());
     let (mut cluster, mut victims) = (cluster.clone(), Vec::new());
     let mut lower: Vec<_> = info.pods.iter().filter(|other| other.priority < pod.priority).collect();
@@ -141,7 +141,7 @@ proptest! {
             cluster.set_pod(pod_from_params(&n.to_string(), params), &node.to_string());
         }
         let pod = pod_from_params("incoming", incoming);
-        let mut filters = Filters::new(&pod, &cluster).unwrap();
+        let mut filters = Filters::new(PLUGINS, &pod, &cluster).unwrap();
         let mut budgets = Budgets { cache: &cluster, by_namespace: HashMap::new() };
         for info in cluster.nodes() {
             let found = select_victims(&pod, &mut filters, info, &mut budgets).unwrap_or_default();
