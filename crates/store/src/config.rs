@@ -1,7 +1,6 @@
-//! How a store is set up.
+//! The configuration of a member.
 
 use crate::engine::Disk;
-use crate::passwords::DEFAULT_COST;
 use crate::types::Member;
 use futures::future::BoxFuture;
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -11,93 +10,98 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tricorn_mvcc::Limits;
 
-/// Everything a member needs to know before it starts.
+/// Everything that a member needs to start.
 pub struct StoreConfig {
-    /// Its name, unique in the group.
+    /// Its name, unique in the cluster.
     pub name: String,
-    /// Where its data lives.
+    /// Its data directory.
     pub disk: Arc<dyn Disk>,
-    /// How its group comes about, when the data directory is empty; otherwise what is there counts.
+    /// How to bootstrap if the data directory is empty. Otherwise the directory takes precedence.
     pub bootstrap: Bootstrap,
     /// Where other members reach it, as `https://HOST:PORT` or `http://HOST:PORT`.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it; told to clients by member lists.
+    /// Where clients reach it, as shown in member lists.
     pub client_urls: Vec<String>,
     /// Where it listens for other members.
     pub peer_listen: PeerListen,
-    /// The address that it calls them from; without one the system chooses.
+    /// The source address of outgoing peer connections; by default the kernel chooses.
     pub peer_source: Option<IpAddr>,
-    /// Mutual TLS between members; without, peers speak in the clear.
+    /// Mutual TLS between members. Without it, peer traffic is plaintext.
     pub peer_tls: Option<PeerTls>,
     /// Heartbeats, elections and snapshots.
     pub timing: Timing,
-    /// How large requests may be.
+    /// The limits on request size.
     pub limits: Limits,
-    /// Bytes the state may take before writes are refused; 0 for no bound.
+    /// Bytes that the state may take before writes are refused; 0 for no limit.
     pub quota_bytes: u64,
-    /// What of the past goes by itself.
+    /// Automatic compaction of history.
     pub auto_compaction: AutoCompaction,
-    /// When members compare what they hold.
+    /// When members compare hashes of their data.
     pub corruption_checks: CorruptionChecks,
-    /// Between two times that this member reads all files of its state and its log, to find damage; zero for never.
+    /// How often this member reads all files of its state and log to find damage; zero for never.
     pub scrub_interval: Duration,
-    /// The member begins anew as the only one of its group, with everything that its directory holds; the others are forgotten, and
-    /// strangers from then on. For groups that have lost their quorum for good. Nothing in an empty directory, or where it is alone.
-    /// It has `peer_urls` from then on; without any, those that it had.
+    /// Makes this member the only one of a new cluster, with all data in its directory. The former members are rejected from then on. This
+    /// is for clusters that have permanently lost their quorum, and has no effect on an empty directory or a single member. The member gets
+    /// `peer_urls`, or keeps its old ones if that is empty.
     pub force_new_cluster: bool,
-    /// The member does not start if other voters look for it elsewhere than at `peer_urls`. It would take part all the same, over connections of
-    /// its own: but not with another that has moved, and a copy of its directory would vote whenever it is away.
+    /// Refuse to start if the other voters know this member at other URLs than `peer_urls`. It could still take part over reverse
+    /// connections, but not with another member that has moved, and a copy of its directory could vote in its place.
+    // RENAME: verify_peer_urls
     pub stays_put: bool,
     /// How clients log in.
     pub auth: AuthConfig,
-    /// Raft, and all that members say to each other, runs on a thread of its own and not on the caller's runtime. For a process that has
-    /// other work: however busy that is, heartbeats, votes and the writes of other members do not wait for it. While that runtime
-    /// stands still for longer than a request may take, the member does not keep the lead.
+    /// Run Raft and all peer traffic on a dedicated thread instead of the caller's runtime, so that a busy process does not delay
+    /// heartbeats, votes or replication. If the caller's runtime stalls for longer than the request timeout, the member transfers
+    /// leadership.
     pub has_own_thread: bool,
-    /// Has a start fail that waits for other members or for the state of one, which may take minutes. It means nothing once the member runs.
+    /// Cancels a start that waits for other members or for a snapshot, which may take minutes. No effect on a running member.
+    // RENAME: cancel_start
     pub give_up: CancellationToken,
 }
 
-/// What of the past becomes unreadable by itself, and its space free.
+/// Automatic compaction of history.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// Nothing: somebody else compacts.
+    /// Clients compact.
     #[default]
     Off,
-    /// All but so many of the newest revisions.
+    /// Keep this many of the latest revisions.
     Revisions(i64),
-    /// What was superseded so long ago. Counted anew after a restart.
+    /// Keep the history of this long a period. The clock starts again after a restart.
     Age(Duration),
 }
 
-/// When members compare what they hold. To do so each goes over everything that can be read.
+/// When members compare hashes of their data. Each check reads all uncompacted history.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CorruptionChecks {
-    /// Before this member takes part. It does not start with other data than a majority has.
+    /// Check at startup, and refuse to start with data that differs from the majority's.
     pub at_start: bool,
-    /// Between two looks of the leader at the newest revision; zero for never. A member that holds something else has the alarm `CORRUPT`.
+    /// How often the leader compares the latest revision; zero for never. A member that differs gets the `CORRUPT` alarm.
     pub newest_every: Duration,
-    /// Between two looks of the leader whether there has been a compaction, whose revision is then compared; zero for never.
+    /// How often the leader looks for a new compaction and compares its revision; zero for never.
     pub compacted_every: Duration,
 }
 
-/// How clients log in, once authentication is on.
+/// How clients log in while authentication is enabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AuthConfig {
-    /// How hard a password is to guess from its hash: each step doubles the work. 4 to 31; other numbers count as 10.
+    /// The bcrypt cost, 4 to 31; each step doubles the work. Other values count as 10.
     pub bcrypt_cost: u32,
-    /// How long a token lives that nobody shows.
+    /// How long an unused token stays valid.
     pub token_ttl: Duration,
 }
 
+/// etcd's default bcrypt cost.
+pub(crate) const DEFAULT_BCRYPT_COST: u32 = 10;
+
 impl Default for AuthConfig {
     fn default() -> Self {
-        Self { bcrypt_cost: DEFAULT_COST, token_ttl: Duration::from_secs(300) }
+        Self { bcrypt_cost: DEFAULT_BCRYPT_COST, token_ttl: Duration::from_secs(300) }
     }
 }
 
 impl StoreConfig {
-    /// A member called `name` with its data on `disk`, alone in its group and reachable by no other.
+    /// A single-member cluster with its data on `disk` and no peer listener.
     #[must_use]
     pub fn new(name: impl Into<String>, disk: impl Disk) -> Self {
         Self {
@@ -124,37 +128,37 @@ impl StoreConfig {
     }
 }
 
-/// How a group comes about.
+/// How a member with an empty data directory gets its cluster.
 #[derive(Debug, Clone)]
 pub enum Bootstrap {
-    /// This member begins a group of its own; others join it later.
+    /// Bootstrap a single-member cluster, which others may join later.
     Alone,
-    /// These members begin a group together. Every one of them is started with the same list.
+    /// Bootstrap a cluster with these members. All of them must be started with the same list.
     Group {
-        /// Name and peer URLs of each, this one too.
+        /// The name and peer URLs of each member, including this one.
         members: Vec<InitialMember>,
-        /// Sets this group apart from others with the same members; the same at each.
+        /// Distinguishes this cluster from others with the same members. It must be the same on all of them.
         token: String,
     },
-    /// This member has been added to a running group (see `Store::member_add`) and asks there who it is.
+    /// Join a running cluster, to which this member has been added with `Store::member_add`.
     Join {
-        /// Peer URLs of members of the group.
+        /// Peer URLs of existing members.
         peers: Vec<String>,
     },
-    /// The directory is that of an etcd which has been stopped (see `Store::takes_over`). This member goes on in its place, with its data and
-    /// its ids, once all voters of that group do: until then the start waits.
+    /// Take over the data directory of a stopped etcd, with its data and ids (see `Store::needs_takeover`). The start waits until all
+    /// voters of that cluster do the same.
     Takeover {
-        /// Where etcd's log is, if not in its directory.
+        /// etcd's `--wal-dir`, if it was set.
         wal_dir: Option<PathBuf>,
     },
 }
 
-/// One of the members that begin a group.
+/// One of the members that bootstrap a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitialMember {
-    /// Its name. Without one it is known by its URLs, until it runs and tells it.
+    /// Its name. If empty, the member is identified by its URLs until it publishes its name.
     pub name: String,
-    /// Where the others reach it.
+    /// Its peer URLs.
     pub peer_urls: Vec<String>,
 }
 
@@ -164,49 +168,49 @@ impl From<&InitialMember> for Member {
     }
 }
 
-/// Where a member listens for the others.
+/// Where a member listens for peer connections.
 pub enum PeerListen {
-    /// It has no others.
+    /// It has no peers.
     Nowhere,
     /// On these addresses.
     Addresses(Vec<SocketAddr>),
-    /// On a socket that is open already.
+    /// On a socket that is already bound.
     Listener(TcpListener),
 }
 
-/// Mutual TLS between members. Both configurations must ask for and present certificates; HTTP/2 is negotiated by the store.
+/// Mutual TLS between members. Both configurations must require and present certificates. The store sets ALPN to HTTP/2.
 #[derive(Clone)]
 pub struct PeerTls {
-    /// For connections that come in; none while a group is changing to TLS, and this member still listens in the clear.
+    /// For incoming connections. `None` while a cluster migrates to TLS and this member still listens in plaintext.
     pub server: Option<Arc<rustls::ServerConfig>>,
-    /// For connections to others; their certificates are checked against the host of their peer URL.
+    /// For outgoing connections. A peer's certificate is checked against the host of its peer URL.
     pub client: Arc<rustls::ClientConfig>,
-    /// Is asked of each who has called and shown a good certificate; without one, that is enough.
+    /// An additional check of each client with a valid certificate.
     pub callers: Option<CallerCheck>,
 }
 
-/// Says whether a certificate, in DER, may be shown from an address; or why not.
+/// Decides whether a DER certificate may be presented from an address. The error is the reason for a refusal.
 pub type CallerCheck = Arc<dyn Fn(&[u8], IpAddr) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
-/// The clocks of a group. Where they differ, a leader goes by the shortest election timeout that it has been told of.
+/// Timeouts and limits of Raft. If members differ, the leader uses the shortest election timeout that it knows of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// Between two signs of life of the leader.
+    /// The leader's heartbeat interval.
     pub heartbeat: Duration,
-    /// Shortest and longest silence after which a member stands for election.
+    /// The minimum and maximum election timeout.
     pub election: (Duration, Duration),
-    /// Until a request without an answer is given up.
+    /// The request timeout.
     pub request: Duration,
-    /// Log entries between two snapshots, each of which lets the log before it go.
+    /// Log entries between two snapshots, after each of which the older log can be purged.
     pub snapshot_entries: u64,
-    /// Log entries kept behind a snapshot for members that lag a little.
+    /// Log entries kept before the last snapshot, for members that lag slightly.
     pub keep_entries: u64,
-    /// Bytes of them, about: an entry may hold many commands, and all of the log is read at a start. A leader keeps more for a member that is
-    /// catching up. A snapshot is also made with every quarter of it.
+    /// The approximate size limit of those entries: one entry may hold many commands, and the whole log is read at startup. A leader keeps
+    /// more for a member that is catching up. A snapshot is also taken after every quarter of this.
     pub keep_bytes: u64,
-    /// Requests under way at once before more are refused.
+    /// Pending proposals beyond which more are refused.
     pub max_proposals: usize,
-    /// Log entries that may be committed and not applied before writes are refused.
+    /// Committed but unapplied entries beyond which writes are refused.
     pub max_apply_gap: u64,
 }
 
@@ -214,8 +218,8 @@ impl Default for Timing {
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(100),
-            // A vote is refused until the longest silence has passed, and only then is the candidate's own time counted: a leader that
-            // is silent is replaced after 0.8 to 1 s, one whose process is gone after 0.5 s.
+            // Votes are refused until the maximum timeout has passed, and only then does the candidate's own timeout start. So a silent
+            // leader is replaced after 0.8 to 1 s, and one whose process is gone after 0.5 s.
             election: (Duration::from_millis(300), Duration::from_millis(500)),
             request: Duration::from_secs(7),
             snapshot_entries: 20_000,

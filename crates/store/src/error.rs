@@ -1,45 +1,45 @@
-//! What can go wrong with a request to the store, in etcd's words where a client of etcd may see it.
+//! The store's errors. Those that an etcd client may see have etcd's text.
 
 use std::io;
 use thiserror::Error;
 use tricorn_proto::peer::Failure;
 
-/// The answer of everything the store is asked.
+/// The result of a store operation.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why the store did not do what it was asked.
+/// Why a store operation failed.
 #[derive(Debug, Clone, Error)]
 pub enum Error {
-    /// The state machine refused: see its own error for code and text.
+    /// The state machine rejected the request; the inner error has the code and text.
     #[error(transparent)]
     Refused(#[from] tricorn_mvcc::Error),
-    /// A write of a leader that is not the leader any more. Nothing was changed.
+    /// A write that was fenced to an earlier term. Nothing was changed.
     #[error("etcdserver: fenced: the write was made for term {fence}, the term is {term}")]
     Fenced {
-        /// The term the writer holds.
+        /// The term that the write was made for.
         fence: u64,
-        /// The term it met.
+        /// The current term.
         term: u64,
     },
     /// No leader is known, and none was found in time. Nothing was changed.
     #[error("etcdserver: no leader")]
     NoLeader,
-    /// The leader changed while the request was under way; a write may or may not have happened.
+    /// The leader changed during the request; a write may or may not have been applied.
     #[error("etcdserver: leader changed")]
     LeaderChanged,
-    /// No answer in time; a write may or may not have happened.
+    /// No response in time; a write may or may not have been applied.
     #[error("etcdserver: request timed out")]
     Timeout,
-    /// Too much is under way already. Nothing was changed.
+    /// Too many requests are pending. Nothing was changed.
     #[error("etcdserver: too many requests")]
     TooManyRequests,
-    /// The store is closing or closed.
+    /// The store is shutting down or stopped.
     #[error("etcdserver: server stopped")]
     Stopped,
     /// Only the leader can do this.
     #[error("etcdserver: not leader")]
     NotLeader,
-    /// Leadership cannot go to this member.
+    /// Leadership cannot be transferred to this member.
     #[error("etcdserver: bad leader transferee")]
     BadTransferee,
     /// No such member.
@@ -57,22 +57,22 @@ pub enum Error {
     /// The learner lags behind.
     #[error("etcdserver: can only promote a learner member which is in sync with leader")]
     LearnerNotReady,
-    /// There is no room for another member that stays a learner.
+    /// The limit on permanent learners is reached.
     #[error("etcdserver: too many learner members in cluster")]
     TooManyLearners,
-    /// One change of membership at a time, and none that would stop the group.
+    /// Another membership change is in progress, or this one would lose the quorum.
     #[error("etcdserver: unhealthy cluster: {0}")]
     Unhealthy(String),
-    /// The group would have nobody left.
+    /// The cluster would have no voter left.
     #[error("the last voter cannot be removed")]
     LastVoter,
-    /// A URL that cannot be reached as written.
+    /// A malformed peer URL.
     #[error("etcdserver: given member URLs are invalid: {0}")]
     InvalidUrl(String),
     /// The data directory belongs to another cluster or member, is damaged, or was written by a newer version.
     #[error("data directory {path}: {reason}")]
     DataDir {
-        /// Where.
+        /// The directory.
         path: String,
         /// What is wrong, and what to do.
         reason: String,
@@ -80,34 +80,34 @@ pub enum Error {
     /// The disk failed.
     #[error("{operation}: {reason}")]
     Disk {
-        /// What was being done.
+        /// The operation that failed.
         operation: String,
-        /// What the disk said.
+        /// The I/O error.
         reason: String,
     },
     /// A snapshot that cannot be used.
     #[error("snapshot: {0}")]
     Snapshot(String),
-    /// The configuration does not make sense.
+    /// The configuration is invalid.
     #[error("store configuration: {0}")]
     Config(String),
-    /// Something in the consensus layer failed for good.
+    /// An unrecoverable error in the consensus layer.
     #[error("etcdserver: raft: {0}")]
     Raft(String),
 }
 
 impl Error {
-    /// A disk error with what was being done.
+    /// A disk error, with the operation that failed.
     pub(crate) fn disk(operation: impl Into<String>, error: &io::Error) -> Self {
         Self::Disk { operation: operation.into(), reason: error.to_string() }
     }
 
-    /// Whether a read has failed for the rows themselves, and not for what was asked.
-    pub(crate) fn is_of_reading(&self) -> bool {
+    /// Whether the stored rows could not be read, as opposed to the request being invalid.
+    pub(crate) fn is_read_failure(&self) -> bool {
         matches!(self, Self::Refused(error) if error.is_local()) || matches!(self, Self::Disk { .. })
     }
 
-    /// The form that travels between members.
+    /// Encodes the error for the peer protocol.
     pub(crate) fn to_failure(&self) -> Failure {
         let kind = |kind: u32| Failure { kind, ..Failure::default() };
         let text = |kind: u32, detail: &str| Failure { kind, detail: detail.to_owned(), number: 0 };
@@ -133,7 +133,7 @@ impl Error {
         }
     }
 
-    /// Reads it back.
+    /// The inverse of [`Self::to_failure`].
     pub(crate) fn from_failure(failure: &Failure) -> Self {
         let detail = || failure.detail.clone();
         match failure.kind {
@@ -163,7 +163,7 @@ impl Error {
     }
 }
 
-/// Errors of the state machine that carry nothing but their kind, by number.
+/// State machine errors without fields. The position plus one is the kind in the peer protocol, so only append.
 const REFUSALS: [tricorn_mvcc::Error; 34] = {
     use tricorn_mvcc::Error as E;
     [

@@ -1,23 +1,23 @@
-//! For tests that look inside: members in memory, and what the kernel has counted.
+//! Helpers for unit tests: in-memory members, and the kernel's I/O counters.
 #![allow(clippy::unwrap_used)]
 
 use crate::{Bootstrap, CorruptionChecks, InitialMember, MemoryDisk, PeerListen, Store, StoreConfig};
 use tokio::net::TcpSocket;
 
-/// One of the counts of what the calling thread has read and written (proc_pid_io(5)).
-pub fn counted_of_thread(name: &str) -> usize {
+/// One of the calling thread's I/O counters (proc_pid_io(5)).
+pub fn thread_io_counter(name: &str) -> usize {
     let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap();
     counts.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).unwrap().parse().unwrap()
 }
 
-/// A group of one.
-pub async fn alone() -> Store {
+/// A single-member cluster.
+pub async fn single_member() -> Store {
     Store::start(StoreConfig::new("a", MemoryDisk::default())).await.unwrap()
 }
 
-/// Three members that begin a group, with their disks.
+/// A new cluster of three members, with their disks.
 pub async fn group(checks: CorruptionChecks) -> Vec<(Store, MemoryDisk, InitialMember)> {
-    // Taken, and not listened on yet: who asks there is told at once that nobody is at home.
+    // Bound but not listening yet, so a connection is refused at once.
     let sockets = [(); 3].map(|()| {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();

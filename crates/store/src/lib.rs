@@ -1,110 +1,70 @@
-//! The replicated store: etcd's state machine on Raft. Any member takes any request; writes are durable on a quorum before
-//! they are answered, and reads are linearizable unless they say otherwise.
+//! The replicated store: etcd's state machine on Raft. Any member serves any request. Writes are durable on a quorum before they are
+//! acknowledged, and reads are linearizable unless they ask to be serializable.
 //!
-//! Requests and answers are etcd's own messages. openraft is named here and nowhere else, and its types stay
-//! inside; RocksDB is in `tricorn-store-rocksdb`. This crate must never know what the keys mean: no Kubernetes, no HTTP for clients, no command line.
+//! Requests and responses are etcd's own messages. openraft is used only in this crate, and its types are not exported. RocksDB is in
+//! `tricorn-store-rocksdb`. This crate must not know what the keys mean: no Kubernetes, no client HTTP, no command line.
+//!
+//! Imports between the top-level modules point one way. From the bottom: `mutation`, `error`, `metrics`, `runtime`, `engine`, `wal`,
+//! `types`, `config`, `data_dir`, `transport`, `state`, `snapshot`, `watch`, `raft`, `read`, `write`, `lease`, `auth`, `apply`, `cluster`,
+//! `integrity`, `etcd_compat`, `maintenance`, `handler`, `store`.
 
+mod apply;
 mod auth;
-mod bolt;
-mod canvass;
-mod compactor;
+mod cluster;
 mod config;
-mod corruption;
-mod counters;
-mod current;
-mod damage;
-mod divergence;
+mod data_dir;
 pub mod engine;
 mod error;
-mod events;
-mod export;
-mod failure;
+mod etcd_compat;
 #[cfg(test)]
 mod fixtures;
-mod force;
-mod foreign;
-mod gathering;
-mod grpc;
 mod handler;
-mod heartbeats;
-mod host;
-mod hub;
-mod identity;
-mod intake;
-mod interests;
-mod lately;
-mod leadership;
-mod leases;
-mod lessor;
-mod link;
-mod log;
-mod machine;
+mod integrity;
+mod lease;
 mod maintenance;
-mod members;
-mod mend;
+mod metrics;
 mod mutation;
-mod network;
-mod node;
-mod outbox;
-mod pacing;
-mod passwords;
-mod past;
-mod peers;
-mod position;
-mod process;
-mod proposer;
-mod pulse;
-mod reads;
-mod recent;
-mod removal;
-mod restore;
-mod retired;
-mod scrub;
-mod seldom;
-mod shelf;
+
+mod raft;
+mod read;
+mod runtime;
 mod snapshot;
-mod space;
-mod start;
 mod state;
 mod store;
-mod stride;
-mod succession;
-mod takeover;
-mod ticks;
-mod tokens;
-mod trim;
+mod transport;
 mod types;
-mod watchdog;
-mod watcher;
-mod worker;
+pub mod wal;
+mod watch;
+mod write;
 
 pub use auth::Credential;
 pub use config::{
     AuthConfig, AutoCompaction, Bootstrap, CallerCheck, CorruptionChecks, InitialMember, PeerListen, PeerTls, StoreConfig, Timing,
 };
-pub use counters::{Counter, Counters, TimingSnapshot};
-pub use engine::{Disk, Engine, MemoryDisk, Purpose, Steps, inspect_log};
+pub use engine::{Disk, Engine, MemoryDisk, Purpose, Steps};
 pub use error::{Error, Result};
-pub use events::Events;
-pub use failure::End;
+pub use etcd_compat::takeover::{inspect_etcd_log, shut_out_etcd};
 pub use handler::Handler;
-pub use host::Host;
-pub use leadership::Leadership;
-pub use link::{Lane, Link, LinkError, LinkResult, Transport};
-pub use maintenance::{SnapshotStream, Status};
-pub use members::MemberInfo;
+pub use maintenance::backup::SnapshotStream;
+pub use maintenance::restore::{RestoreConfig, inspect, inspect_etcd, is_etcd, put_back, restore, restore_etcd, set_aside};
+pub use metrics::{Counter, Counters, TimingSnapshot};
 #[cfg(feature = "mutations")]
 pub use mutation::{MUTATIONS, Mutation, choose};
-pub use outbox::{Outbox, Postman, outbox};
-pub use pacing::Pacing;
-pub use past::WatchStream;
-pub use peers::Peer;
-pub use process::process_metrics;
-pub use restore::{RestoreConfig, SnapshotInfo, inspect, inspect_etcd, is_etcd, put_back, restore, restore_etcd, set_aside};
-pub use seldom::Seldom;
+pub use raft::leadership::Leadership;
+pub use runtime::failure::End;
+pub use runtime::host::Host;
+pub use snapshot::info::SnapshotInfo;
 pub use store::Store;
-pub use takeover::{inspect_etcd_log, shut_out_etcd};
+pub use store::status::Status;
+pub use transport::coalescer::{Outbox, Postman, outbox};
+pub use transport::link::{Lane, Link, LinkError, LinkResult, Transport};
+pub use transport::peers::Peer;
 pub use tricorn_mvcc as mvcc;
 pub use tricorn_proto::peer::Caller;
 pub use types::Member;
-pub use watcher::{WatchMessage, WatchOptions, Watcher};
+pub use types::members::MemberInfo;
+pub use wal::inspect_log;
+pub use watch::catch_up::WatchStream;
+pub use watch::events::Events;
+pub use watch::pacing::Pacing;
+pub use watch::watcher::{WatchMessage, WatchOptions, Watcher};

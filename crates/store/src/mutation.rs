@@ -1,43 +1,43 @@
-//! Bugs on purpose, to see whether the simulation finds them. Without the feature `mutations` none of them exists; with it,
-//! each sleeps until it is chosen.
+//! Planted bugs, to check that the simulation finds them. They are compiled in only with the `mutations` feature, and each is off until it
+//! is chosen.
 
 /// A planted bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Mutation {
-    /// A linearizable read is answered from what this member has.
+    /// A linearizable read skips the read barrier.
     StaleRead = 1,
     /// Log entries are acknowledged before they are synced.
     AckBeforeFsync,
     /// A truncation of the log does not reach the disk.
     LostTruncation,
-    /// A lease whose time is up is kept.
+    /// An expired lease is not revoked.
     ExpiredLeaseKept,
     /// Watch events of a batch with a compaction in it are dropped.
     WatchDroppedAtCompaction,
-    /// A read is answered with a read index that was asked for before it came.
+    /// A read uses a read index that was requested before it arrived.
     ReadIndexTooEarly,
     /// A vote is not synced, so that a restart forgets it.
     VoteForgotten,
-    /// The term that a write is made for is not looked at.
+    /// A write's fencing term is ignored.
     FenceIgnored,
-    /// What was written down of a lease's end is not cleared when it is renewed.
+    /// A renewal does not clear the lease's checkpoint.
     MarkNotCleared,
-    /// The state does not say how far it has been applied.
+    /// The applied position is not stored with the state.
     PositionForgotten,
-    /// The log is purged without the state having been made durable.
+    /// The log is purged without flushing the state.
     SnapshotWithoutFlush,
     /// Watchers are not told that a snapshot has replaced the state.
     WatchMissesSnapshot,
-    /// A forwarded write without an answer is sent again.
+    /// A forwarded write without a response is sent again.
     ForwardedTwice,
-    /// Whoever is asked as the leader renews leases, cut off or deposed.
+    /// A partitioned or deposed leader renews leases.
     DeposedRenews,
-    /// The log is written on after a write has failed.
+    /// The log writer continues after a failed write.
     WriteAfterFailure,
-    /// A member that has lost its log goes on from any other's state.
+    /// A member that has lost its log skips the commit barrier.
     PromisesForgotten,
-    /// A leader answers readers without hearing from a quorum.
+    /// A leader serves reads without confirmation from a quorum.
     NobodyAsked,
 }
 
@@ -70,7 +70,7 @@ mod chosen {
 
     static CHOSEN: AtomicU8 = AtomicU8::new(0);
 
-    /// Wakes one bug in this process, or lets all sleep.
+    /// Enables one bug in this process, or none.
     pub fn choose(mutation: Option<Mutation>) {
         CHOSEN.store(mutation.map_or(0, |mutation| mutation as u8), Ordering::Relaxed);
     }

@@ -1,77 +1,85 @@
-//! What the rest of the house asks of the store.
+//! [`Store`], the public API of one member. It owns the member's components and delegates each request to them.
 
-use crate::auth::Credential;
+mod auth;
+mod cluster;
+mod kv;
+mod lease;
+mod maintenance;
+mod start;
+pub(crate) mod status;
+
+use crate::auth::{Authenticator, Credential};
+use crate::cluster::membership::MembershipManager;
 use crate::config::StoreConfig;
-use crate::counters::Counters;
+use crate::data_dir::{has_member, identity};
 use crate::error::{Error, Result};
-use crate::failure::End;
 use crate::handler::Handler;
-use crate::host;
-use crate::identity;
-use crate::leadership::Leadership;
-use crate::leases::command;
-use crate::link::Transport;
+use crate::lease::manager::LeaseManager;
+use crate::maintenance::backup::Backups;
+use crate::maintenance::space::SpaceManager;
+use crate::metrics::Counters;
 use crate::mutation::{Mutation, active};
-use crate::node::Node;
-use crate::start;
-use crate::watcher::{WatchOptions, Watcher};
-use crate::worker::Worker;
-use bytes::Bytes;
+use crate::raft::leadership::Leadership;
+use crate::raft::node::RaftNode;
+use crate::read::linearizable::LinearizableReads;
+use crate::read::own_writes::OwnWrites;
+use crate::read::pool::{ReadKind, ReadPool};
+use crate::runtime::failure::End;
+use crate::runtime::host;
+use crate::runtime::worker::Worker;
+use crate::state::State;
+use crate::transport::link::Transport;
+use crate::types::command;
+use crate::watch::WatchableStore;
+use crate::watch::watcher::{WatchOptions, Watcher};
+use crate::write::proposer::Proposer;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tricorn_mvcc::{Access, Meter, Reader, has_ranges, is_read_only, is_serializable};
-use tricorn_proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    ResponseHeader, TxnRequest, TxnResponse,
-};
+use tricorn_mvcc::{Access, Meter, Reader};
+use tricorn_proto::etcdserverpb::ResponseHeader;
 use tricorn_proto::peer;
-use tricorn_proto::peer::answer::Reply;
 use tricorn_proto::peer::command::Op;
 
-/// Clients' reads of many rows that run at once. Raft has its slow work done by the same threads.
-pub(crate) const SCANS: usize = 64;
-/// And those of few rows: each takes a thread, and a disk gains little from more at once.
-pub(crate) const LOOKUPS: usize = 32;
-
-/// Says, once it is dropped, that nobody waits any more.
-#[derive(Default)]
-pub(crate) struct Waiting(pub Arc<AtomicBool>);
-
-impl Drop for Waiting {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
-/// A member of the replicated store; clones are the same member. Any member takes any request.
-#[must_use = "what a client asks for goes to the store that is bound to it"]
+/// A member of the replicated store. Clones share the member. Any member serves any request.
+#[must_use = "requests must go to the returned store, which is bound to the client"]
 #[derive(Clone)]
 pub struct Store {
-    inner: Arc<Inner>,
-    /// The client that uses it; none: the cluster itself, which may do everything.
-    pub(crate) client: Option<Arc<Credential>>,
+    pub(crate) inner: Arc<Inner>,
+    /// The client on whose behalf requests run. `None` is the cluster itself, which may do everything.
+    client: Option<Arc<Credential>>,
     meter: Option<Arc<Meter>>,
 }
 
-struct Inner {
-    node: Arc<Node>,
+/// The components of a running member. Only this module and tests see them together.
+pub(crate) struct Inner {
+    pub node: Arc<RaftNode>,
+    pub state: Arc<State>,
+    pub watches: Arc<WatchableStore>,
+    pub reads: Arc<LinearizableReads>,
+    read_pool: ReadPool,
+    own_writes: OwnWrites,
+    pub proposer: Arc<Proposer>,
+    pub leases: Arc<LeaseManager>,
+    auth: Authenticator,
+    members: Arc<MembershipManager>,
+    space: Arc<SpaceManager>,
+    backups: Backups,
     handler: Arc<Handler>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     workers: Mutex<Vec<Worker>>,
-    /// The thread that runs its tasks, if it has its own.
+    /// The thread that runs this member's tasks, if it has its own.
     runtime: Mutex<Option<Worker>>,
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
         self.node.stop.cancel();
-        self.node.state.hub.close();
-        // Without a runtime there is nothing left that runs.
+        self.watches.hub.close();
+        // Without a runtime, Raft's tasks are gone already.
         if tokio::runtime::Handle::try_current().is_ok() {
             let raft = self.node.raft.clone();
             drop(host::spawn(async move { raft.shutdown().await }));
@@ -79,50 +87,41 @@ impl Drop for Inner {
     }
 }
 
-fn read_range(request: &RangeRequest, reader: &Reader<'_>, access: &Access) -> tricorn_mvcc::Result<RangeResponse> {
-    access.read(&request.key, &request.range_end)?;
-    reader.range(request)
+fn unexpected<T>() -> Result<T> {
+    Err(Error::Raft("the response type does not match the request".into()))
 }
 
-pub(crate) fn unexpected<T>() -> Result<T> {
-    Err(Error::Raft("the answer is of another kind than the request".into()))
-}
-
-/// Fills in the parts of an answer's header that only the answering member knows.
+/// Fills in the header fields that only the responding member knows.
 macro_rules! complete {
     ($self:ident, $response:ident) => {{
         $self.complete(&mut $response.header);
         Ok($response)
     }};
 }
-pub(crate) use complete;
+use complete;
 
 impl Store {
-    pub(crate) fn new(node: Arc<Node>, handler: Arc<Handler>, tasks: Vec<JoinHandle<()>>, workers: Vec<Worker>) -> Self {
-        let inner = Inner { node, handler, tasks: Mutex::new(tasks), workers: Mutex::new(workers), runtime: Mutex::default() };
-        Self { inner: Arc::new(inner), client: None, meter: None }
-    }
-
-    /// One more task to end with it, and the thread that runs all of them.
-    pub(crate) fn owning(self, task: JoinHandle<()>, worker: Worker) -> Self {
+    /// Takes ownership of one more task, and of the thread that runs all tasks.
+    fn owning(self, task: JoinHandle<()>, worker: Worker) -> Self {
         self.inner.tasks.lock().push(task);
         *self.inner.runtime.lock() = Some(worker);
         self
     }
 
-    // Boxed, as all that runs a whole server is: the body of a bare async function is compiled anew in every program that awaits it.
-    /// Starts a member. It answers once its group has a leader.
+    // Boxed, because the body of an async function is compiled again in every crate that awaits it.
+    /// Starts a member. It serves requests once its cluster has a leader.
     pub fn start(config: StoreConfig) -> BoxFuture<'static, Result<Self>> {
         Box::pin(start::start(config))
     }
 
-    /// Whether there is a member in a directory already.
+    /// Whether a member has already been bootstrapped in `dir`.
     #[must_use]
+    // RENAME: is_bootstrapped
     pub fn has_begun(dir: &Path) -> bool {
-        dir.join(identity::FILE).exists()
+        has_member(dir)
     }
 
-    /// The ids of the cluster and of the member that is on a disk, if there is one. Blocks.
+    /// The cluster id and member id stored on `disk`, if there is a member. Blocks.
     pub fn ids_in(disk: &dyn crate::Disk) -> Result<Option<(u64, u64)>> {
         if !disk.dir().is_none_or(Self::has_begun) {
             return Ok(None);
@@ -130,41 +129,43 @@ impl Store {
         Ok(identity::Identity::read(disk)?.map(|identity| (identity.cluster_id, identity.member_id)))
     }
 
-    /// Whether it has begun, and not before `file` was last written.
+    /// Whether the member in `dir` was bootstrapped no earlier than the last write to `file`.
     #[must_use]
+    // RENAME: is_bootstrapped_since
     pub fn has_begun_since(dir: &Path, file: &Path) -> bool {
         let written = |file: &Path| file.metadata().and_then(|about| about.modified()).ok();
-        written(&dir.join(identity::FILE)).is_some_and(|begun| written(file) <= Some(begun))
+        written(&dir.join(identity::FILE)).is_some_and(|started| written(file) <= Some(started))
     }
 
-    /// Whether `dir` has the data of an etcd, and a member that starts there is to have [`crate::Bootstrap::Takeover`].
+    /// Whether `dir` holds etcd's data, so that a member must start there with [`crate::Bootstrap::Takeover`].
     #[must_use]
+    // RENAME: needs_takeover
     pub fn takes_over(dir: &Path) -> bool {
-        crate::takeover::is_due(dir)
+        crate::etcd_compat::takeover::is_due(dir)
     }
 
-    /// Starts a member that reaches the others in a way of the caller's.
+    /// Starts a member on a custom transport.
     pub fn start_on(config: StoreConfig, transport: Arc<dyn Transport>) -> BoxFuture<'static, Result<Self>> {
         Box::pin(start::start_on(config, transport, Arc::default()))
     }
 
-    /// Returns, with the reason, once this member can do no more: it has been removed; or its disk could not be written, and what is on it
-    /// is known only to who reads it anew. It answers nothing but errors then, and should be ended.
+    /// Returns the reason once this member has failed, for example because it was removed or a disk write failed. From then on it returns
+    /// only errors and should be shut down. Only a restart can tell what is on its disk.
     pub async fn failure(&self) -> End {
-        self.node().failure.noted().await
+        self.node().failure.wait().await
     }
 
-    /// What other members may ask of this one, for transports of the caller's.
+    /// The server side of the peer protocol, for custom transports.
     #[must_use]
     pub fn handler(&self) -> Arc<Handler> {
         self.inner.handler.clone()
     }
 
-    pub(crate) fn node(&self) -> &Arc<Node> {
+    pub(crate) fn node(&self) -> &Arc<RaftNode> {
         &self.inner.node
     }
 
-    /// A header that names this member, the present term and the newest revision.
+    /// A response header with this member's ids, the current term and the latest revision.
     #[must_use]
     pub fn header(&self) -> ResponseHeader {
         let mut header = Some(ResponseHeader { revision: self.revision(), ..ResponseHeader::default() });
@@ -172,237 +173,88 @@ impl Store {
         header.unwrap_or_default()
     }
 
-    pub(crate) fn complete(&self, header: &mut Option<ResponseHeader>) {
+    fn complete(&self, header: &mut Option<ResponseHeader>) {
         let node = self.node();
         let header = header.get_or_insert_default();
         header.cluster_id = node.cluster_id;
         header.member_id = node.id;
         header.raft_term = node.term();
-        // Readers, who are many, only look.
-        if header.revision > node.told.load(Ordering::Relaxed) {
-            node.told.fetch_max(header.revision, Ordering::Relaxed);
-        }
+        self.inner.own_writes.record(header.revision);
     }
 
-    /// Returns once this member has what it has acknowledged itself: a follower passes the leader's answer on before it applies the write. One that
-    /// takes longer than an election timeout for that is not waited for: false then.
+    /// Waits until this member has applied every write that it has acknowledged: a follower relays the leader's response before it applies
+    /// the write. Returns false if that takes longer than an election timeout.
     pub async fn await_own_writes(&self) -> bool {
-        let node = self.node();
-        let (told, mut applied) = (node.told.load(Ordering::Relaxed), node.state.applied.subscribe());
-        let has_them = tokio::time::timeout(node.election_timeout, applied.wait_for(|at| at.revision >= told)).await.is_ok();
-        if !has_them {
-            // It may be cut off for long, and the next one would wait in vain too.
-            let _newer = node.told.compare_exchange(told, 0, Ordering::Relaxed, Ordering::Relaxed);
-        }
-        has_them
+        self.inner.own_writes.wait().await
     }
 
-    /// The same store for one read, whose answer grows only as long as `meter` has room for it: see [`Reader::metered`]. Writes do not
-    /// ask, nor need a range of one key.
+    /// The same store for one read, whose response may grow only while `meter` grants memory: see [`Reader::metered`]. Writes and
+    /// single-key ranges are not metered.
     pub fn metered(&self, meter: impl Fn(usize) -> bool + Send + Sync + 'static) -> Self {
         Self { meter: Some(Arc::new(meter)), ..self.clone() }
     }
 
-    /// Reads keys: the newest committed state, or, when the request is serializable, what this member has once it has its own writes.
-    pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
-        self.before_range(&request).await?;
-        let mut response = if request.range_end.is_empty() {
-            self.one_key(request).await?
-        } else {
-            self.scan(move |reader, access| read_range(&request, reader, access)).await?
-        };
-        complete!(self, response)
-    }
-
-    /// One key is found sooner than another thread, if it is in memory. Heartbeats may be waiting for this thread: so it never goes to the disk.
-    async fn one_key(&self, request: RangeRequest) -> Result<RangeResponse> {
-        let state = &self.node().state;
-        let glance = |reader: &Reader<'_>, access: &Access| read_range(&request, reader, access);
-        match if self.is_free() { state.latest(&request) } else { Ok(None) } {
-            Ok(Some(found)) => return Ok(found),
-            Ok(None) => match state.read_as(|engine| engine.glance(), self.caller().await?.as_ref(), glance) {
-                Err(error) if error.is_of_reading() => {}
-                answer => return answer,
-            },
-            Err(_) => {}
-        }
-        // Here it shows whether it was only not in memory, or is damaged.
-        self.read(move |reader, access| read_range(&request, reader, access)).await
-    }
-
-    /// Refuses a range that makes no sense, and waits until this member knows what it must not miss.
-    async fn before_range(&self, request: &RangeRequest) -> Result<()> {
-        tricorn_mvcc::check_range(request)?;
-        self.before_read(request.serializable || active(Mutation::StaleRead)).await?;
-        self.node().counters.ranges.add(1);
-        Ok(())
-    }
-
-    /// As with etcd, a serializable read shows at least what this member has acknowledged. It is not kept waiting by one that is out of touch.
-    async fn before_read(&self, is_serializable: bool) -> Result<()> {
-        let node = self.node();
-        if !is_serializable {
-            return node.read_barrier().await;
-        }
-        let lacks_own = node.told.load(Ordering::Relaxed) > node.state.applied.borrow().revision;
-        if lacks_own && node.leadership.borrow().is_in_touch() {
-            self.await_own_writes().await;
-        }
-        Ok(())
-    }
-
-    /// The same for many keys, with those as they go over the wire: see [`Reader::range_encoded`].
-    pub async fn range_encoded(&self, request: RangeRequest) -> Result<(RangeResponse, Vec<Bytes>)> {
-        self.before_range(&request).await?;
-        let read = move |reader: &Reader<'_>, access: &Access| {
-            access.read(&request.key, &request.range_end)?;
-            reader.range_encoded(&request)
-        };
-        let (mut response, kvs) = self.scan(read).await?;
-        self.complete(&mut response.header);
-        Ok((response, kvs))
-    }
-
-    /// The first keys of a range, until they have `bytes`: see [`Reader::page`].
-    pub async fn range_page(&self, request: RangeRequest, bytes: usize) -> Result<RangeResponse> {
-        self.before_range(&request).await?;
-        let read = move |reader: &Reader<'_>, access: &Access| {
-            access.read(&request.key, &request.range_end)?;
-            reader.page(&request, bytes)
-        };
-        let mut response = self.scan(read).await?;
-        complete!(self, response)
-    }
-
-    /// Reads a few rows away from the runtime's threads. What the caller may do belongs to the same rows.
-    pub(crate) async fn read<T: Send + 'static>(
+    /// Reads a few rows on a blocking thread. The caller's permissions are read from the same view.
+    async fn read<T: Send + 'static>(
         &self,
-        ask: impl FnOnce(&Reader<'_>, &Access) -> tricorn_mvcc::Result<T> + Send + 'static,
+        query: impl FnOnce(&Reader<'_>, &Access) -> tricorn_mvcc::Result<T> + Send + 'static,
     ) -> Result<T> {
-        self.read_in(&self.node().lookups, ask).await
+        self.read_in(ReadKind::Lookup, query).await
     }
 
-    /// The same where they may be many.
-    pub(crate) async fn scan<T: Send + 'static>(
+    /// [`Self::read`] for possibly many rows.
+    async fn scan<T: Send + 'static>(
         &self,
-        ask: impl FnOnce(&Reader<'_>, &Access) -> tricorn_mvcc::Result<T> + Send + 'static,
+        query: impl FnOnce(&Reader<'_>, &Access) -> tricorn_mvcc::Result<T> + Send + 'static,
     ) -> Result<T> {
-        self.read_in(&self.node().scans, ask).await
+        self.read_in(ReadKind::Scan, query).await
     }
-
-    /// A read waits for one of `places`, and ends when nobody waits for it any more: a client whose patience is shorter than a range would
-    /// otherwise add one more with each try.
     async fn read_in<T: Send + 'static>(
         &self,
-        places: &Arc<Semaphore>,
-        ask: impl FnOnce(&Reader<'_>, &Access) -> tricorn_mvcc::Result<T> + Send + 'static,
+        kind: ReadKind,
+        query: impl FnOnce(&Reader<'_>, &Access) -> tricorn_mvcc::Result<T> + Send + 'static,
     ) -> Result<T> {
-        // A token may be waited for, and anybody can make one up: not with a place.
+        // Resolving a token may wait, and anyone can forge one, so do that before taking a permit.
         self.caller().await?;
-        let place = places.clone().acquire_owned().await.map_err(|_| Error::Stopped)?;
-        let (state, caller, meter) = (self.node().state.clone(), self.caller().await?, self.meter.clone());
-        let waiting = Waiting::default();
-        let abandoned = waiting.0.clone();
-        let read = move || {
-            let _place = place;
-            let ask = |reader: &Reader<'_>, access: &Access| ask(&reader.metered(meter.as_deref()).until(&abandoned), access);
-            state.noticed(state.read_as(|engine| engine.view(), caller.as_ref(), ask))
-        };
-        host::blocking(read).await.map_err(|_| Error::Stopped)?
+        let permit = self.inner.read_pool.acquire(kind).await?;
+        self.inner.read_pool.run(permit, self.caller().await?, self.meter.clone(), query).await
     }
 
-    pub(crate) async fn command(&self, op: Op, fence: Option<u64>) -> Result<peer::Command> {
+    async fn command(&self, op: Op, fence: Option<u64>) -> Result<peer::Command> {
         let fence = fence.filter(|_| !active(Mutation::FenceIgnored));
-        // A member that is behind knows tokens that have ended. For keys apply finds that out, and a new lease harms nobody.
-        if self.shows_token() && !matches!(op, Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::LeaseGrant(_)) {
-            Box::pin(self.node().read_barrier()).await?;
+        // A lagging member may accept a revoked token. Apply catches that for key operations, and a new lease is harmless.
+        if self.uses_simple_token() && !matches!(op, Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::LeaseGrant(_)) {
+            Box::pin(self.inner.reads.read_barrier()).await?;
         }
         Ok(peer::Command { caller: self.caller().await?, ..command(op, fence) })
     }
 
-    /// Writes one key.
-    pub async fn put(&self, request: PutRequest, fence: Option<u64>) -> Result<PutResponse> {
-        let op = Op::Put(request);
-        self.node().admit_growth(&op).await?;
-        match self.node().propose(&self.command(op, fence).await?).await? {
-            Reply::Put(mut response) => complete!(self, response),
-            _ => unexpected(),
-        }
-    }
-
-    /// Deletes keys.
-    pub async fn delete_range(&self, request: DeleteRangeRequest, fence: Option<u64>) -> Result<DeleteRangeResponse> {
-        match self.node().propose(&self.command(Op::DeleteRange(request), fence).await?).await? {
-            Reply::DeleteRange(mut response) => complete!(self, response),
-            _ => unexpected(),
-        }
-    }
-
-    /// Runs a transaction. With `fence`, a write is refused with [`Error::Fenced`] unless it is appended in that very term.
-    pub async fn txn(&self, request: TxnRequest, fence: Option<u64>) -> Result<TxnResponse> {
-        if is_read_only(&request) {
-            tricorn_mvcc::check_command(&command(Op::Txn(request.clone()), None), self.node().limits)?;
-            self.before_read(is_serializable(&request)).await?;
-            let is_long = has_ranges(&request);
-            let read = move |reader: &Reader<'_>, access: &Access| {
-                access.txn(reader, &request)?;
-                reader.txn(&request)
-            };
-            let mut response = if is_long { self.scan(read).await? } else { self.read(read).await? };
-            self.node().counters.txn(&response);
-            return complete!(self, response);
-        }
-        if !self.is_free() {
-            // Before a token that anybody can make up is waited for: a million empty operations take sixty times the room that they came in.
-            tricorn_mvcc::check_txn(&request, self.node().limits.txn_ops)?;
-        }
-        let op = Op::Txn(request);
-        self.node().admit_growth(&op).await?;
-        match self.node().propose(&self.command(op, fence).await?).await? {
-            Reply::Txn(mut response) => complete!(self, response),
-            _ => unexpected(),
-        }
-    }
-
-    /// Makes history before a revision unreadable. A physical compaction answers once its space can be given back.
-    pub async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse> {
-        match self.node().propose(&self.command(Op::Compact(request), None).await?).await? {
-            Reply::Compact(mut response) => {
-                if request.physical {
-                    self.node().await_swept(request.revision).await?;
-                }
-                complete!(self, response)
-            }
-            _ => unexpected(),
-        }
-    }
-
-    /// Watches keys on this member. A start that has been compacted away shows as the first message.
+    /// Watches keys on this member. If the start revision is compacted, the first message cancels the watch.
     #[must_use]
     pub fn watch(&self, options: WatchOptions) -> Watcher {
-        Watcher::new(self.node().state.clone(), options)
+        Watcher::new(self.inner.watches.clone(), options)
     }
 
-    /// Returns once this member's state holds everything committed before the call; the revision it has reached.
+    /// Waits until this member has applied everything that was committed before the call, and returns its revision.
     pub async fn read_index(&self) -> Result<i64> {
-        self.node().read_barrier().await?;
+        self.inner.reads.read_barrier().await?;
         Ok(self.revision())
     }
 
-    /// The newest revision on this member.
+    /// The latest revision on this member.
     #[must_use]
     pub fn revision(&self) -> i64 {
-        self.node().state.applied.borrow().revision
+        self.inner.state.applied.borrow().revision
     }
 
-    /// Who leads, now and whenever it changes.
+    /// The current leader, and later changes.
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.node().leadership.subscribe()
     }
 
-    /// Returns when there has been no leader for `grace`, or this member has been stalled for so long. As with etcd that is three election
-    /// timeouts at least.
+    /// Returns once there has been no leader, or this member has been stalled, for `grace`. As in etcd, that is at least three election
+    /// timeouts.
     pub async fn leader_lost(&self, grace: std::time::Duration) {
         let (mut leadership, grace) = (self.leadership(), grace.max(self.node().election_timeout * 3));
         loop {
@@ -415,16 +267,16 @@ impl Store {
         }
     }
 
-    /// What this member has counted since it started.
+    /// This member's metrics since it started.
     #[must_use]
     pub fn counters(&self) -> Arc<Counters> {
         self.node().counters.clone()
     }
 
-    /// How large a request may be.
+    /// The limits on request size.
     #[must_use]
     pub fn limits(&self) -> tricorn_mvcc::Limits {
-        self.node().limits
+        self.inner.proposer.limits
     }
 
     /// This member's id.
@@ -439,78 +291,32 @@ impl Store {
         self.node().cluster_id
     }
 
-    /// Stops this member, its state made durable first. Requests under way end with [`Error::Stopped`]. Once this returns, no
-    /// thread of the member's uses the disk any more.
+    /// Stops this member and flushes its state. Pending requests fail with [`Error::Stopped`]. After this returns, none of the member's
+    /// threads uses the disk.
     pub async fn shutdown(&self) -> Result<()> {
         let node = self.node();
         node.stop.cancel();
-        node.state.hub.close();
+        self.inner.watches.hub.close();
         let tasks = std::mem::take(&mut *self.inner.tasks.lock());
         for task in tasks {
             task.abort();
-            // Aborted or done: either is what is wanted.
+            // The task may also have finished by itself.
             let _ended = task.await;
         }
-        let stopped = node.raft.shutdown().await.map_err(|error| Error::Raft(format!("stop: {error}")));
+        let stopped = node.raft.shutdown().await.map_err(|_| Error::Raft("the Raft task did not shut down cleanly".into()));
         let workers = std::mem::take(&mut *self.inner.workers.lock());
         for worker in workers {
             worker.finish().await;
         }
-        // Not sooner: apply may have put another in its place.
-        let engine = node.state.engine();
+        // Only now: apply may have switched to another engine.
+        let engine = self.inner.state.engine();
         let flushed = host::blocking(move || engine.flush().inspect(|()| engine.cease())).await;
-        // Last: it waits for a defragmentation that one of its tasks has begun, which has just been given up.
+        // Last, because it waits for a running defragmentation, which has just been cancelled.
         let runtime = self.inner.runtime.lock().take();
         if let Some(runtime) = runtime {
             runtime.finish().await;
         }
-        flushed.map_err(|_| Error::Stopped)?.map_err(|error| Error::disk("make the state durable", &error))?;
+        flushed.map_err(|_| Error::Stopped)?.map_err(|error| Error::disk("flush the state", &error))?;
         stopped
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-    use crate::fixtures::alone;
-    use std::time::Duration;
-    use tokio::sync::oneshot;
-    use tricorn_proto::etcdserverpb::Compare;
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_read_ends_when_nobody_waits_for_it() {
-        let store = alone().await;
-        for value in ["old", "new"] {
-            store.put(PutRequest { key: "k".into(), value: value.into(), ..PutRequest::default() }, None).await.unwrap();
-        }
-        let ((begin, begun), (leave, left), (tell, told)) = (oneshot::channel(), oneshot::channel(), oneshot::channel());
-        let read = store.scan(move |reader, _| {
-            begin.send(()).unwrap();
-            left.blocking_recv().unwrap();
-            let range =
-                |revision| reader.range(&RangeRequest { key: "a".into(), range_end: "z".into(), revision, ..RangeRequest::default() });
-            tell.send([range(0).err(), range(2).err(), reader.hash(0).err(), reader.hash_everything().err()]).unwrap();
-            Ok(())
-        });
-        tokio::select! {
-            _ = read => unreachable!(),
-            _ = begun => leave.send(()).unwrap(),
-        }
-        assert_eq!(told.await.unwrap(), [const { Some(tricorn_mvcc::Error::Abandoned) }; 4]);
-        store.shutdown().await.unwrap();
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn short_reads_do_not_wait_behind_long_ones() {
-        let store = alone().await;
-        let _all = store.node().scans.acquire_many(SCANS.try_into().unwrap()).await.unwrap();
-        let compare = |range_end: &'static str| {
-            let compare = vec![Compare { key: "a".into(), range_end: range_end.into(), ..Compare::default() }];
-            store.txn(TxnRequest { compare, ..TxnRequest::default() }, None)
-        };
-        assert!(tokio::time::timeout(Duration::from_secs(60), compare("")).await.unwrap().is_ok());
-        assert!(tokio::time::timeout(Duration::from_millis(100), compare("z")).await.is_err());
-        store.shutdown().await.unwrap();
     }
 }

@@ -1,5 +1,9 @@
-//! The names openraft is told, and their wire forms. openraft is named in this crate only, and its types stay inside it.
+//! openraft's type configuration, and conversions between its types and the messages of the peer protocol.
 
+pub(crate) mod members;
+
+use crate::error::Result;
+use crate::runtime::host;
 use bytes::Bytes;
 use openraft::impls::{Entry, Vote, leader_id_std};
 use openraft::vote::leader_id_std::CommittedLeaderId;
@@ -7,13 +11,17 @@ use openraft::{EntryPayload, Membership};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::io;
+use std::{fmt, io};
+use tricorn_proto::etcdserverpb::LeaseCheckpointRequest;
 use tricorn_proto::peer;
 use tricorn_proto::peer::answer::Reply;
+use tricorn_proto::peer::command::Op;
+
+/// Bytes of the responses to one log entry, whose thousand commands may each read megabytes.
+pub(crate) const MAX_RESPONSES_BYTES: usize = 256 << 20;
 
 openraft::declare_raft_types!(
-    /// What one store's Raft group is made of.
+    /// The types of the store's Raft group.
     pub(crate) Types:
         D = Proposal,
         R = Outcome,
@@ -21,7 +29,7 @@ openraft::declare_raft_types!(
         Node = Member,
         Term = u64,
         LeaderId = leader_id_std::LeaderId<u64, u64>,
-        AsyncRuntime = crate::host::Runtime,
+        AsyncRuntime = crate::runtime::host::Runtime,
 );
 
 pub(crate) type LogId = openraft::type_config::alias::LogIdOf<Types>;
@@ -32,23 +40,23 @@ pub(crate) type StoredMembers = openraft::type_config::alias::StoredMembershipOf
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
 pub(crate) type SnapshotOf<D> = openraft::type_config::alias::SnapshotOf<Types, D>;
 
-/// One member of the group, as every other member knows it.
+/// A cluster member, as the membership records it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// Its name; empty until it has started for the first time.
     pub name: String,
-    /// Where the other members reach it.
+    /// Its peer URLs.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it.
+    /// Its client URLs.
     pub client_urls: Vec<String>,
-    /// A learner that becomes a voter by itself once it has caught up.
+    /// It is a learner that is promoted automatically once it has caught up.
     pub promote: bool,
 }
 
-/// What an entry of the log asks for.
+/// The payload of a normal log entry.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Proposal {
-    /// An encoded [`peer::Command`], or a group of them: encoded once by its proposer, kept and sent as it is.
+    /// An encoded [`peer::Command`], possibly a batch. The proposer encodes it once; it is stored and replicated as is.
     pub bytes: Bytes,
 }
 
@@ -64,11 +72,11 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What apply tells the proposer; nothing for blank entries and changes of membership.
+/// The result of applying an entry; `None` for blank entries and membership changes.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome(pub Option<Result<Reply, tricorn_mvcc::Error>>);
 
-// openraft wants both for transports that ship responses; ours ships `peer::Answer`, and so do these.
+// openraft requires serde for transports that send responses. Ours sends `peer::Answer`, so these use it too.
 impl Serialize for Outcome {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let reply = match &self.0 {
@@ -83,8 +91,8 @@ impl Serialize for Outcome {
 impl<'de> Deserialize<'de> for Outcome {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let bytes = Bytes::deserialize(deserializer)?;
-        let answer = peer::Answer::decode(bytes).map_err(serde::de::Error::custom)?;
-        Ok(Self(answer.reply.map(|reply| match reply {
+        let response = peer::Answer::decode(bytes).map_err(serde::de::Error::custom)?;
+        Ok(Self(response.reply.map(|reply| match reply {
             Reply::Failure(failure) => Err(match crate::error::Error::from_failure(&failure) {
                 crate::error::Error::Refused(error) => error,
                 other => tricorn_mvcc::Error::State(other.to_string()),
@@ -136,7 +144,7 @@ pub(crate) fn members_to_wire(members: &Members) -> peer::Membership {
     }
 }
 
-/// One of those whom another member counts among its group.
+/// Looks up a member in the membership that another member has reported.
 pub(crate) fn member_of(group: &peer::GroupReply, id: u64) -> Option<&peer::Member> {
     group.membership.as_ref()?.members.iter().find(|member| member.id == id)
 }
@@ -147,7 +155,7 @@ pub(crate) fn members_from_wire(wire: peer::Membership) -> io::Result<Members> {
     if voters.is_empty() && members.is_empty() {
         return Ok(Members::default());
     }
-    Members::new(voters, members).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("membership: {error}")))
+    Members::new(voters, members).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "invalid membership: a voter is not a member"))
 }
 
 pub(crate) fn entry_to_wire(entry: &EntryOf) -> peer::Entry {
@@ -176,4 +184,14 @@ pub(crate) fn decode_entry(row: Bytes) -> io::Result<EntryOf> {
 
 pub(crate) fn decode_command(bytes: Bytes) -> io::Result<peer::Command> {
     peer::Command::decode(bytes).map_err(|error| io::Error::other(format!("command: {error}")))
+}
+
+/// Wraps an operation as a command, stamped with the wall clock.
+pub(crate) fn command(op: Op, fence: Option<u64>) -> peer::Command {
+    peer::Command { time_ms: host::wall_ms(), fence, op: Some(op), ..peer::Command::default() }
+}
+
+/// An encoded command that changes nothing.
+pub(crate) fn noop_command() -> bytes::Bytes {
+    prost::Message::encode_to_vec(&command(Op::LeaseCheckpoint(LeaseCheckpointRequest::default()), None)).into()
 }

@@ -1,7 +1,6 @@
-//! A disk in memory that knows what has been synced: a crash loses the rest, or as much of it as the caller likes.
+//! An in-memory disk that tracks what has been synced, so that a simulated crash can lose the rest.
 //!
-//! Rows that a view may still see are kept beside newer ones, and what is not synced is remembered as what it replaced, so that
-//! neither a view nor a sync copies anything.
+//! Old row versions are kept for open views, and unsynced writes are kept as undo records, so neither a view nor a sync copies data.
 
 use super::{Disk, Engine, Purpose};
 use bytes::Bytes;
@@ -14,12 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tricorn_mvcc::{Change, Cursor, Error, Result, Table, View};
 
-/// A value, or none, and the write that put it there.
+/// The number of a write, and the value that it stored; `None` for a deletion.
 type Version = (u64, Option<Bytes>);
 
 struct Cell {
     newest: Version,
-    /// Older ones that a view may still see, oldest first.
+    /// Older versions that a view may still see, oldest first.
     older: Vec<Version>,
 }
 
@@ -38,13 +37,13 @@ type Undo = Vec<(usize, Bytes, Option<Bytes>)>;
 #[derive(Default)]
 struct Tables {
     rows: [Rows; Table::ALL.len()],
-    /// The last write.
+    /// The number of the last write.
     write: u64,
-    /// Writes up to which views see, and how many views do.
+    /// The number of open views at each write.
     pinned: BTreeMap<u64, usize>,
-    /// Rows with versions that only views needed.
-    litter: Vec<(usize, Bytes)>,
-    /// What every write since the last sync replaced.
+    /// Rows with old versions to drop once no view is open.
+    stale: Vec<(usize, Bytes)>,
+    /// The undo record of each write since the last sync.
     unsynced: Vec<Undo>,
     bytes: usize,
 }
@@ -54,7 +53,7 @@ fn length(key: &Bytes, value: Option<&Bytes>) -> usize {
 }
 
 impl Tables {
-    /// Sets or removes one row as part of the present write; returns what was there.
+    /// Sets or deletes one row as part of the current write, and returns its old value.
     fn set(&mut self, table: usize, key: Bytes, value: Option<Bytes>) -> io::Result<Option<Bytes>> {
         let rows = self.rows.get_mut(table).ok_or_else(|| io::Error::other("no such table"))?;
         let seen = self.pinned.last_key_value().map(|(write, _)| *write);
@@ -73,7 +72,7 @@ impl Tables {
                 let before = old.1.clone();
                 if seen.is_some_and(|seen| seen >= old.0) {
                     cell.older.push(old);
-                    self.litter.push((table, entry.key().clone()));
+                    self.stale.push((table, entry.key().clone()));
                 }
                 self.bytes -= length(entry.key(), before.as_ref());
                 if gone && entry.get().older.is_empty() {
@@ -105,7 +104,7 @@ impl Tables {
         if !self.pinned.is_empty() {
             return;
         }
-        for (table, key) in std::mem::take(&mut self.litter) {
+        for (table, key) in std::mem::take(&mut self.stale) {
             if let Some(rows) = self.rows.get_mut(table)
                 && let Entry::Occupied(mut entry) = rows.entry(key)
             {
@@ -117,7 +116,7 @@ impl Tables {
         }
     }
 
-    /// The rows as they are after a crash that leaves the first `keep` of the unsynced writes.
+    /// The rows after a crash that keeps the first `keep` unsynced writes.
     fn survivor(&self, keep: usize) -> io::Result<Self> {
         let newest = |rows: &Rows| {
             let live = rows.iter().filter(|(_, cell)| cell.newest.1.is_some());
@@ -136,11 +135,11 @@ impl Tables {
 #[derive(Default)]
 struct MemoryEngine {
     tables: RwLock<Tables>,
-    /// Set when the machine it ran on has crashed: whoever still holds it writes to nowhere.
+    /// Set after a crash: further writes fail.
     dead: AtomicBool,
 }
 
-/// Engines and files in memory. Clones are the same disk.
+/// Engines and files in memory. Clones share them.
 #[derive(Clone, Default)]
 pub struct MemoryDisk {
     shared: Arc<Mutex<Contents>>,
@@ -153,14 +152,14 @@ struct Contents {
 }
 
 impl MemoryDisk {
-    /// The disk as a power cut leaves it: only what was synced. The old one's engines stop taking writes.
+    /// The disk after a power cut: only what was synced. The old disk's engines reject further writes.
     #[must_use]
     pub fn crash(&self) -> Self {
         self.crash_keeping(|_, _| 0)
     }
 
-    /// The same, when some of what was not synced has reached the disk all the same: of each engine, by its name and the number
-    /// of its unsynced writes, as many of the first ones as `keep` says. Writes are kept whole or not at all.
+    /// [`Self::crash`], but some unsynced writes survive. `keep` gets each engine's name and number of unsynced writes, and returns how
+    /// many of the first ones to keep. Each write is kept whole or not at all.
     #[must_use]
     pub fn crash_keeping(&self, mut keep: impl FnMut(&str, usize) -> usize) -> Self {
         let contents = self.shared.lock();
@@ -258,7 +257,7 @@ impl Engine for MemoryEngine {
     }
 }
 
-/// Sees what had been written when it was made.
+/// A view of the rows as of one write.
 struct MemoryView<'a> {
     engine: &'a MemoryEngine,
     write: u64,
@@ -312,7 +311,7 @@ impl Cursor for MemoryCursor<'_> {
 
     fn advance(&mut self) -> Result<()> {
         if let Some((key, _)) = self.row.take() {
-            // A range may not be empty and open at both ends.
+            // `BTreeMap::range` panics on an empty range that excludes both bounds.
             let past_end = self.end.as_ref().is_some_and(|end| *end <= key);
             self.row = if past_end { None } else { self.view.first(self.table, Bound::Excluded(key.as_ref()), self.end.as_ref())? };
         }

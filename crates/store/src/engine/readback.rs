@@ -1,62 +1,64 @@
-//! Reads whole files back, in steps that hold up nobody's sync for long.
+//! Reads whole files in small steps, so that no concurrent fsync waits long.
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use std::fs::File;
-use std::io::{self, Read, Seek};
+use std::io;
+use std::io::{Read, Seek};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 /// Bytes that are read at once.
-const STEP: usize = 256 << 10;
-/// To what the address of a direct read's buffer must be rounded.
-const PAGE: usize = 4 << 10;
+const STEP_BYTES: usize = 256 << 10;
+/// The alignment of an `O_DIRECT` buffer.
+const PAGE_BYTES: usize = 4 << 10;
 
-/// A file that is being read from its beginning, and from the disk itself. What the kernel has cached of it says nothing of the disk, and is
-/// wanted by others.
+/// Reads a file sequentially with `O_DIRECT`. The page cache says nothing about what is on the disk, and should not be polluted.
+// RENAME: DirectReader
 pub struct Readback {
     file: File,
-    room: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl Readback {
-    /// Through the cache only where the file system allows nothing else.
+    /// Falls back to buffered reads if the file system lacks `O_DIRECT`.
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = File::options().read(true).custom_flags(libc::O_DIRECT).open(path).or_else(|_| File::open(path))?;
-        Ok(Self { file, room: vec![0; STEP + PAGE] })
+        Ok(Self { file, buffer: vec![0; STEP_BYTES + PAGE_BYTES] })
     }
 
-    /// The next bytes; none at the end.
+    /// The next bytes; empty at the end.
     pub fn step(&mut self) -> io::Result<&[u8]> {
-        // A direct read behind the end, inside its block, would be refused.
+        // A direct read from an unaligned end of file would fail.
         if self.file.stream_position()? >= self.file.metadata()?.len() {
             return Ok(&[]);
         }
-        let skipped = self.room.as_ptr().addr().wrapping_neg() % PAGE;
-        let room = &mut self.room[skipped..][..STEP];
-        let bytes = self.file.read(room)?;
-        Ok(&room[..bytes])
+        let skipped = self.buffer.as_ptr().addr().wrapping_neg() % PAGE_BYTES;
+        let buffer = &mut self.buffer[skipped..][..STEP_BYTES];
+        let bytes = self.file.read(buffer)?;
+        Ok(&buffer[..bytes])
     }
 }
 
-/// Fills `bytes` with the beginning of a file, from the kernel's cache as far as that has it. The disk is asked for one [`STEP`] at a time: left to
-/// itself the kernel reads megabytes ahead, and whoever syncs on that disk waits for each.
-pub(super) fn read_in_steps(file: &File, bytes: &mut [u8]) -> io::Result<()> {
-    // Without it the same bytes come.
+/// Fills `bytes` from the start of a file, through the page cache but without readahead. The kernel would read megabytes ahead, and every
+/// fsync on that disk would wait for them.
+pub(crate) fn read_without_readahead(file: &File, bytes: &mut [u8]) -> io::Result<()> {
+    // This is only advice; a failure changes no result.
     let _advice = posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM);
-    let read = bytes.chunks_mut(STEP).zip((0..).step_by(STEP)).try_for_each(|(step, at)| file.read_exact_at(step, at));
-    // Who reads it row by row later would wait for the disk at each page.
+    let read = bytes.chunks_mut(STEP_BYTES).zip((0..).step_by(STEP_BYTES)).try_for_each(|(step, at)| file.read_exact_at(step, at));
+    // Restore readahead, or later reads of single rows would wait for the disk on every page.
     let _advice = posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_NORMAL);
     read
 }
 
-/// An error in reading a file that should be there: as damage, if it says that the file is lost.
+/// Turns an error from reading an expected file into damage, if it means that the data is lost.
+// RENAME: classify_read_error
 pub fn judged(path: &Path, error: io::Error) -> io::Error {
     let is_lost =
         error.kind() == io::ErrorKind::NotFound || matches!(error.raw_os_error(), Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN));
     if is_lost { damaged(path, &error.to_string()) } else { error }
 }
 
-/// What is said of a file that is not as it was written.
+/// The error for a file whose content is not what was written.
 pub fn damaged(path: &Path, what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("Corruption: {}: {what}", path.display()))
 }
@@ -64,29 +66,29 @@ pub fn damaged(path: &Path, what: &str) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::counted_of_thread;
+    use crate::fixtures::thread_io_counter;
 
     #[test]
-    fn steps_ask_the_disk_for_nothing_ahead() {
-        let (file, written) = (tempfile::tempfile().unwrap(), Vec::from_iter((0..32 * STEP).map(|at| (at % 251) as u8)));
+    fn stepwise_reads_cause_no_readahead() {
+        let (file, written) = (tempfile::tempfile().unwrap(), Vec::from_iter((0..32 * STEP_BYTES).map(|at| (at % 251) as u8)));
         file.write_all_at(&written, 0).and_then(|()| file.sync_all()).unwrap();
         posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
-        let mut bytes = vec![0; 4 * STEP + 1];
-        // The first time this code may have to come from the disk, too.
-        let [_, asked] = [1, bytes.len()].map(|length| {
-            let before = counted_of_thread("read_bytes");
-            read_in_steps(&file, &mut bytes[..length]).unwrap();
-            counted_of_thread("read_bytes") - before
+        let mut bytes = vec![0; 4 * STEP_BYTES + 1];
+        // The first call may also page in this code.
+        let [_, call] = [1, bytes.len()].map(|length| {
+            let before = thread_io_counter("read_bytes");
+            read_without_readahead(&file, &mut bytes[..length]).unwrap();
+            thread_io_counter("read_bytes") - before
         });
         assert!(written.starts_with(&bytes));
-        if asked == 0 {
-            return eprintln!("skipped what is read ahead: this file system keeps all in memory");
+        if call == 0 {
+            return eprintln!("skipped the readahead check: this file system is in memory");
         }
-        assert!(asked < 5 * STEP, "{asked} bytes");
+        assert!(call < 5 * STEP_BYTES, "{call} bytes");
     }
 
     #[test]
-    fn what_the_disk_cannot_read_is_damage_and_a_want_of_the_process_is_not() {
+    fn media_errors_are_damage_and_resource_limits_are_not() {
         let is_damage = |number| judged(Path::new("f"), io::Error::from_raw_os_error(number)).kind() == io::ErrorKind::InvalidData;
         assert_eq!([libc::EIO, libc::ENOENT, libc::EMFILE, libc::ENOMEM, libc::EACCES].map(is_damage), [true, true, false, false, false]);
     }

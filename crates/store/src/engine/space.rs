@@ -1,13 +1,14 @@
-//! What a file system has free, and how much of that is to stay so.
+//! A file system's free space, and the reserve that must stay free.
 
 use nix::sys::statvfs::statvfs;
 use std::path::Path;
 
-/// Bytes for the log, for ordinary merges, and for what is written before anybody has looked; a quarter of a disk that is small.
-const RESERVE: u64 = 256 << 20;
+/// Space for the log, for routine compactions, and for writes between two checks. A small disk reserves a quarter instead.
+const RESERVE_BYTES: u64 = 256 << 20;
 
-/// A file system, in bytes.
+/// The size and free space of a file system, in bytes.
 #[derive(Debug, Clone, Copy)]
+// RENAME: DiskSpace
 pub struct Space {
     total: u64,
     /// Bytes that an ordinary user can still write.
@@ -15,20 +16,21 @@ pub struct Space {
 }
 
 impl Space {
-    /// That in which a directory lies. Blocks.
+    /// The file system that holds `dir`. Blocks.
     pub fn of(dir: &Path) -> Option<Self> {
         let disk = statvfs(dir).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-        // One that tells no size has no reserve.
+        // A file system that reports no size is treated as unknown.
         Some(Self { total: bytes(disk.blocks()), free: bytes(disk.blocks_available()) }).filter(|space| space.total > 0)
     }
 
-    /// Bytes that are to stay free.
+    /// Bytes that must stay free.
     pub fn reserve(self) -> u64 {
-        RESERVE.min(self.total / 4)
+        RESERVE_BYTES.min(self.total / 4)
     }
 
-    /// What is free beyond the reserve.
+    /// Free bytes beyond the reserve.
+    // RENAME: available
     pub fn spare(self) -> u64 {
         self.free.saturating_sub(self.reserve())
     }

@@ -1,37 +1,40 @@
-//! Files go at once, and their room comes back bit by bit.
+//! Unlinks large files at once, and frees their space gradually.
 //!
-//! To remove a file of the log's size takes milliseconds, and where the file system tells the disk of it (`discard`) every sync waits as long.
-//! Files go by the dozen, and on all members at the same time. But a file that is open keeps its room without a name: so it is held here, and cut
-//! shorter in small steps. When the process ends the system takes what is left, and the next start has nothing to clear up.
+//! Deleting a log file takes milliseconds, and on a file system mounted with `discard` every fsync waits as long. Files are deleted by the
+//! dozen, on all members at the same time. An open file keeps its blocks after it is unlinked, so it is held here and truncated in small
+//! steps. If the process exits, the kernel frees the rest, and the next start has nothing to clean up.
 
 use super::sync_dir;
 use nix::sys::statvfs::fstatvfs;
-use std::fs::{self, File};
-use std::io;
+use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use std::{fs, io};
 use tokio::sync::mpsc;
 
-/// Bytes that are given back at once, and the rest before them.
-const STEP: u64 = 256 << 10;
-const REST: Duration = Duration::from_millis(8);
-/// There is no rest while more bytes wait, or fewer are free on the disk.
-const MOST_BYTES: u64 = 256 << 20;
-const TIGHT_BYTES: u64 = 1 << 30;
-/// Files that wait, each of which is open. Who has one more gives its room back himself.
-const MOST_FILES: usize = 128;
+/// Bytes truncated in one step.
+const TRUNCATE_STEP_BYTES: u64 = 256 << 10;
+/// The pause before each step.
+const TRUNCATE_PAUSE: Duration = Duration::from_millis(8);
+/// There are no pauses while more bytes than this are pending.
+const MAX_PENDING_BYTES: u64 = 256 << 20;
+/// Nor while fewer bytes than this are free.
+const MIN_FREE_BYTES: u64 = 1 << 30;
+/// Pending files, each of which is open. Beyond this, the caller frees the space itself.
+const MAX_PENDING_FILES: usize = 128;
 
-/// Where the large files of one disk go. All their room is back when it has been dropped.
+/// Deletes the large files of one disk gradually. Dropping it frees all remaining space.
 #[derive(Debug)]
+// RENAME: DeleteScheduler
 pub struct Trash {
-    // Dropped in this order: the thread hurries without the first, and ends without the second.
-    /// Bytes that have not been given back yet.
+    // Drop order matters: the thread stops pausing without the first field, and ends without the second.
+    /// Bytes that have not been freed yet.
     waiting: Arc<AtomicU64>,
-    files: mpsc::Sender<Nameless>,
+    files: mpsc::Sender<Unlinked>,
     _thread: Joined,
 }
 
@@ -44,36 +47,36 @@ impl Drop for Joined {
     }
 }
 
-/// A file that has been removed from a directory, and still takes so many bytes.
+/// An unlinked file that still takes `bytes`.
 #[derive(Debug)]
-struct Nameless {
+struct Unlinked {
     file: File,
     dir: PathBuf,
     bytes: u64,
 }
 
 impl Trash {
-    /// An empty one. If there is no thread to be had for it, it takes nothing, and files go as they would without it.
+    /// Starts the thread. If that fails, files are deleted normally.
     #[allow(clippy::new_without_default)] // it starts a thread
     pub fn new() -> Self {
-        let (waiting, (files, mut taken)) = (Arc::<AtomicU64>::default(), mpsc::channel(MOST_FILES));
-        let of_all = Arc::downgrade(&waiting);
-        let work = move || std::iter::from_fn(|| taken.blocking_recv()).for_each(|file| give_back(file, &of_all));
+        let (waiting, (files, mut taken)) = (Arc::<AtomicU64>::default(), mpsc::channel(MAX_PENDING_FILES));
+        let pending = Arc::downgrade(&waiting);
+        let work = move || std::iter::from_fn(|| taken.blocking_recv()).for_each(|file| truncate_gradually(file, &pending));
         let thread = std::thread::Builder::new().name("trash".into()).spawn(work);
         Self { waiting, files, _thread: Joined(thread.ok()) }
     }
 
-    /// Removes a file, as [`fs::remove_file`] does. Nobody may go on reading it; what has another name stays whole.
+    /// Deletes a file like [`fs::remove_file`]. It must have no more readers. A file with another hard link is not truncated.
     pub fn remove(&self, path: &Path) -> io::Result<()> {
         let file = File::options().write(true).open(path);
         fs::remove_file(path)?;
-        let nameless = file.ok().and_then(|file| {
-            let bytes = file.metadata().ok().filter(|found| found.nlink() == 0 && found.len() > STEP)?.len();
-            Some(Nameless { file, dir: path.parent()?.to_owned(), bytes })
+        let unlinked = file.ok().and_then(|file| {
+            let bytes = file.metadata().ok().filter(|found| found.nlink() == 0 && found.len() > TRUNCATE_STEP_BYTES)?.len();
+            Some(Unlinked { file, dir: path.parent()?.to_owned(), bytes })
         });
-        if let Some(nameless @ Nameless { bytes, .. }) = nameless {
+        if let Some(unlinked @ Unlinked { bytes, .. }) = unlinked {
             self.waiting.fetch_add(bytes, Ordering::Relaxed);
-            if self.files.try_send(nameless).is_err() {
+            if self.files.try_send(unlinked).is_err() {
                 self.waiting.fetch_sub(bytes, Ordering::Relaxed);
             }
         }
@@ -81,22 +84,22 @@ impl Trash {
     }
 }
 
-fn may_rest(waiting: u64, free: u64) -> bool {
-    waiting <= MOST_BYTES && free >= TIGHT_BYTES
+fn may_throttle(waiting: u64, free: u64) -> bool {
+    waiting <= MAX_PENDING_BYTES && free >= MIN_FREE_BYTES
 }
 
-/// Cuts a file shorter for as long as there is time for that, and nothing fails. What is left goes when it is closed.
-fn give_back(Nameless { file, dir, mut bytes }: Nameless, of_all: &Weak<AtomicU64>) {
-    let waiting = || of_all.upgrade().map_or(u64::MAX, |waiting| waiting.load(Ordering::Relaxed));
+/// Truncates a file in steps, as long as throttling is allowed and nothing fails. Closing it frees the rest.
+fn truncate_gradually(Unlinked { file, dir, mut bytes }: Unlinked, pending: &Weak<AtomicU64>) {
+    let waiting = || pending.upgrade().map_or(u64::MAX, |waiting| waiting.load(Ordering::Relaxed));
     let free = || fstatvfs(&file).map_or(0, |disk| disk.blocks_available().saturating_mul(disk.fragment_size()));
-    let given = |bytes| of_all.upgrade().map(|waiting| waiting.fetch_sub(bytes, Ordering::Relaxed));
-    // A crash must not bring the name back with half of the file: that would be taken for damage.
+    let given = |bytes| pending.upgrade().map(|waiting| waiting.fetch_sub(bytes, Ordering::Relaxed));
+    // Sync the unlink first: a crash must not bring back the name of a truncated file, which would look like damage.
     let is_gone = || sync_dir(&dir).err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound);
-    if may_rest(waiting(), free()) && is_gone() {
-        while bytes > 0 && may_rest(waiting(), free()) {
+    if may_throttle(waiting(), free()) && is_gone() {
+        while bytes > 0 && may_throttle(waiting(), free()) {
             #[allow(clippy::disallowed_methods)] // a thread of its own
-            std::thread::sleep(REST);
-            let step = bytes.min(STEP);
+            std::thread::sleep(TRUNCATE_PAUSE);
+            let step = bytes.min(TRUNCATE_STEP_BYTES);
             if file.set_len(bytes - step).is_err() {
                 break;
             }
@@ -108,9 +111,9 @@ fn give_back(Nameless { file, dir, mut bytes }: Nameless, of_all: &Weak<AtomicU6
     given(bytes);
 }
 
-/// Waits until a file has been through a trash: one that is only removed stays as it is for who has it open.
+/// Waits until a file has been truncated by the scheduler. A plain unlink would leave an open file's length unchanged.
 #[cfg(test)]
-pub(super) fn cut_to_nothing(file: &File) {
+pub(crate) fn wait_until_truncated(file: &File) {
     tests::until_none(|| tests::length(file));
 }
 
@@ -119,7 +122,7 @@ mod tests {
     use super::*;
     use std::time::Instant;
 
-    /// A file that takes no room, and one who looks at it.
+    /// A sparse file, and a handle to observe it.
     fn made(dir: &Path, name: &str, bytes: u64) -> (PathBuf, File) {
         let file = File::create(dir.join(name)).unwrap();
         file.set_len(bytes).unwrap();
@@ -143,39 +146,39 @@ mod tests {
     }
 
     #[test]
-    fn a_name_goes_at_once_and_its_room_in_steps() {
-        let (dir, trash, begun) = (tempfile::tempdir().unwrap(), Trash::new(), Instant::now());
-        let (path, file) = made(dir.path(), "a", 3 * STEP + 1);
+    fn a_file_is_unlinked_at_once_and_truncated_in_steps() {
+        let (dir, trash, started) = (tempfile::tempdir().unwrap(), Trash::new(), Instant::now());
+        let (path, file) = made(dir.path(), "a", 3 * TRUNCATE_STEP_BYTES + 1);
         trash.remove(&path).unwrap();
         assert_eq!(trash.remove(&path).unwrap_err().kind(), io::ErrorKind::NotFound);
-        cut_to_nothing(&file);
+        wait_until_truncated(&file);
         emptied(&trash);
-        assert!(begun.elapsed() >= REST * 4, "{:?}", begun.elapsed());
+        assert!(started.elapsed() >= TRUNCATE_PAUSE * 4, "{:?}", started.elapsed());
     }
 
     #[test]
-    fn what_has_another_name_or_is_only_pointed_to_stays_whole() {
+    fn hard_links_and_symlink_targets_are_not_truncated() {
         let (dir, trash) = (tempfile::tempdir().unwrap(), Trash::new());
-        let (path, file) = made(dir.path(), "a", 3 * STEP);
+        let (path, file) = made(dir.path(), "a", 3 * TRUNCATE_STEP_BYTES);
         let [backup, pointer] = ["backup", "pointer"].map(|name| dir.path().join(name));
         fs::hard_link(&path, &backup).unwrap();
         std::os::unix::fs::symlink(&backup, &pointer).unwrap();
         for gone in [path, pointer] {
             trash.remove(&gone).unwrap();
             emptied(&trash);
-            assert_eq!(length(&file), 3 * STEP);
+            assert_eq!(length(&file), 3 * TRUNCATE_STEP_BYTES);
         }
     }
 
     #[test]
-    fn nothing_is_held_for_long_when_it_is_much_or_the_disk_is_nearly_full_or_closed() {
-        assert!(may_rest(MOST_BYTES, TIGHT_BYTES) && !may_rest(STEP, TIGHT_BYTES - 1));
+    fn throttling_stops_with_a_large_backlog_a_full_disk_or_a_shutdown() {
+        assert!(may_throttle(MAX_PENDING_BYTES, MIN_FREE_BYTES) && !may_throttle(TRUNCATE_STEP_BYTES, MIN_FREE_BYTES - 1));
         let (dir, trash) = (tempfile::tempdir().unwrap(), Trash::new());
-        let (path, much) = made(dir.path(), "a", MOST_BYTES + 1);
+        let (path, much) = made(dir.path(), "a", MAX_PENDING_BYTES + 1);
         trash.remove(&path).unwrap();
         emptied(&trash);
-        assert_eq!(length(&much), MOST_BYTES + 1, "it was closed as it was");
-        let (path, last) = made(dir.path(), "b", MOST_BYTES);
+        assert_eq!(length(&much), MAX_PENDING_BYTES + 1, "it was closed as it was");
+        let (path, last) = made(dir.path(), "b", MAX_PENDING_BYTES);
         trash.remove(&path).unwrap();
         drop(trash);
         assert!(length(&last) > 0, "its steps were not waited for");
