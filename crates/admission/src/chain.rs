@@ -1,4 +1,4 @@
-//! The plugins in their order.
+//! The admission chain, which runs the plugins in order.
 
 use std::sync::Arc;
 
@@ -11,20 +11,20 @@ use crate::{Objects, Operation, Plugin, Request};
 /// Texts for `Warning` headers.
 pub type Warnings = Vec<String>;
 
-/// Admission from outside the chain: policies and webhooks, called by the API server.
+/// Admission policies and webhooks, which the API server implements.
 #[async_trait]
-pub trait External: Send + Sync {
+pub trait ExternalAdmission: Send + Sync {
     /// Mutating policies, then mutating webhooks.
-    async fn mutate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status>;
+    async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status>;
 
     /// Validating policies, then validating webhooks.
-    async fn validate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status>;
+    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status>;
 }
 
 /// The admission chain.
 pub struct Chain {
     plugins: Vec<Box<dyn Plugin>>,
-    external: Option<Arc<dyn External>>,
+    external: Option<Arc<dyn ExternalAdmission>>,
     quota: Option<ResourceQuota>,
 }
 
@@ -39,19 +39,19 @@ impl Chain {
         Self { plugins: plugins::default_plugins(), external: None, quota: Some(ResourceQuota::default()) }
     }
 
-    /// Adds policies and webhooks.
-    pub fn with_external(mut self, external: Arc<dyn External>) -> Self {
+    /// Adds policies and webhooks. They run after the plugins.
+    pub fn with_external(mut self, external: Arc<dyn ExternalAdmission>) -> Self {
         self.external = Some(external);
         self
     }
 
-    /// Adds a plugin behind those that are there, before policies and webhooks.
+    /// Appends a plugin.
     pub fn with_plugin(mut self, plugin: Box<dyn Plugin>) -> Self {
         self.plugins.push(plugin);
         self
     }
 
-    /// Leaves out the plugins of these names, as `--disable-admission-plugins` asks.
+    /// Removes the named plugins, like kube-apiserver's `--disable-admission-plugins`.
     pub fn without(mut self, names: &[&str]) -> Self {
         self.plugins.retain(|p| !names.contains(&p.name()));
         self.quota = self.quota.filter(|_| !names.contains(&ResourceQuota::NAME));
@@ -63,52 +63,53 @@ impl Chain {
         self.plugins.iter().map(|p| p.name()).chain(self.quota.iter().map(|_| ResourceQuota::NAME)).collect()
     }
 
-    /// The first half: completes the object.
-    pub async fn mutate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
+    /// Runs the mutating phase.
+    pub async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
         for plugin in &self.plugins {
             if plugin.mutates(request) {
-                plugin.mutate(request, objects).await?;
+                plugin.mutate(request, cluster).await?;
             }
         }
         match &self.external {
-            Some(external) => external.mutate(request, objects).await,
+            Some(external) => external.mutate(request, cluster).await,
             None => Ok(()),
         }
     }
 
-    /// The second half, after schema validation: refuses what must not be stored.
-    pub async fn validate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
+    /// Runs the validating phase. Call it after schema validation.
+    pub async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
         for plugin in &self.plugins {
             if plugin.validates(request) {
-                plugin.validate(request, objects).await?;
+                plugin.validate(request, cluster).await?;
             }
         }
         match &self.external {
-            Some(external) => external.validate(request, objects).await,
+            Some(external) => external.validate(request, cluster).await,
             None => Ok(()),
         }
     }
 
-    /// What the namespace's quotas are charged, or their refusal. Comes after everything else, so that nothing is charged for what is refused, and again
-    /// where what it was made of is not the newest when it is stored.
-    pub async fn charge(&self, request: &Request<'_>, objects: &dyn Objects) -> Result<Charges, Status> {
+    /// Checks the request against the namespace's quotas and computes their new usage.
+    ///
+    /// Call it last, so that a rejected request is not charged, and again whenever a precondition of the result fails in the store.
+    pub async fn charge(&self, request: &Request<'_>, cluster: &dyn Objects) -> Result<Charges, Status> {
         let is_new = request.operation == Operation::Create && NamespaceLifecycle.mutates(request);
         let namespace = if is_new && self.plugins.iter().any(|plugin| plugin.name() == NamespaceLifecycle::NAME) {
-            Some(NamespaceLifecycle::open(request, objects).await?)
+            Some(NamespaceLifecycle::check_namespace(request, cluster).await?)
         } else {
             None
         };
         let charges = match &self.quota {
-            Some(quota) => quota.charge(request, objects).await?,
+            Some(quota) => quota.charge(request, cluster).await?,
             None => Charges::default(),
         };
         Ok(Charges { namespace, ..charges })
     }
 
-    /// Both halves, and no charges; answers the warnings.
-    pub async fn admit(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<Warnings, Status> {
-        self.mutate(request, objects).await?;
-        self.validate(request, objects).await?;
+    /// Runs both phases without charging quotas, and returns the warnings.
+    pub async fn admit(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<Warnings, Status> {
+        self.mutate(request, cluster).await?;
+        self.validate(request, cluster).await?;
         Ok(std::mem::take(&mut request.warnings))
     }
 }

@@ -1,19 +1,19 @@
-//! The admission chain: plugins that complete an object before it is stored, and plugins that refuse it.
+//! The admission chain: mutating plugins that change an object before it is stored, and validating plugins that can reject it.
 //!
-//! This crate must never know HTTP, the store or how webhooks are called: it reads other objects through [`Objects`], and
-//! webhooks and policies are handed in as [`External`]. Each plugin is one file, pure but for those reads.
+//! This crate must not depend on HTTP, the store, or how webhooks are called. Plugins read other objects through [`ClusterReader`] and do no
+//! other I/O. Webhooks and policies are passed in as [`ExternalAdmission`].
 //!
-//! A write goes: patch, default, `track_update` (patch), then [`Chain::mutate`], schema validation, [`Chain::validate`], [`Chain::charge`], store.
-//! [`Chain::admit`] does both halves at once.
+//! A write passes these stages: patching, defaulting, field management, [`Chain::mutate`], schema validation, [`Chain::validate`],
+//! [`Chain::charge`], storage. [`Chain::admit`] runs both admission phases at once.
 
+mod attributes;
 mod chain;
-mod objects;
+mod cluster_reader;
 mod plugin;
 pub mod plugins;
-mod request;
 
-pub use chain::{Chain, External, Warnings};
-pub use objects::{List, Objects, See};
+pub use attributes::{Operation, Request};
+pub use chain::{Chain, ExternalAdmission, Warnings};
+pub use cluster_reader::{List, Objects, See};
 pub use plugin::Plugin;
 pub use plugins::Charges;
-pub use request::{Operation, Request};

@@ -1,33 +1,33 @@
-//! One plugin of the chain.
+//! The interface of an admission plugin.
 
 use async_trait::async_trait;
 use tricorn_meta::Status;
 
 use crate::{Objects, Request};
 
-/// A plugin. The two questions are asked first and must be cheap: most requests concern few plugins.
+/// An admission plugin. [`Plugin::mutates`] and [`Plugin::validates`] run for every write and must be cheap.
 #[async_trait]
 pub trait Plugin: Send + Sync {
-    /// Upstream's name for it.
+    /// The plugin's name in kube-apiserver.
     fn name(&self) -> &'static str;
 
-    /// Whether [`Plugin::mutate`] has anything to do.
+    /// Whether [`Plugin::mutate`] applies to the request.
     fn mutates(&self, _request: &Request<'_>) -> bool {
         false
     }
 
-    /// Whether [`Plugin::validate`] has anything to do.
+    /// Whether [`Plugin::validate`] applies to the request.
     fn validates(&self, _request: &Request<'_>) -> bool {
         false
     }
 
-    /// Completes the object, or refuses it.
-    async fn mutate(&self, _request: &mut Request<'_>, _objects: &dyn Objects) -> Result<(), Status> {
+    /// Changes the object, or rejects the request.
+    async fn mutate(&self, _request: &mut Request<'_>, _cluster: &dyn Objects) -> Result<(), Status> {
         Ok(())
     }
 
-    /// Refuses what must not be stored. Changes nothing but the warnings.
-    async fn validate(&self, _request: &mut Request<'_>, _objects: &dyn Objects) -> Result<(), Status> {
+    /// Accepts or rejects the request. It may add warnings and audit annotations, but must not change the object.
+    async fn validate(&self, _request: &mut Request<'_>, _cluster: &dyn Objects) -> Result<(), Status> {
         Ok(())
     }
 }

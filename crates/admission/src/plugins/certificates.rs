@@ -1,4 +1,4 @@
-//! The plugins of signers: who may approve a request, who may sign it, who may name their authorities, and what may not be asked for.
+//! The plugins for CertificateSigningRequests and ClusterTrustBundles. They check permissions on the signer, and the subject that is requested.
 
 use async_trait::async_trait;
 use base64::Engine;
@@ -15,16 +15,16 @@ const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 const KUBELET_SIGNERS: [&str; 2] = ["kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/kubelet-serving"];
 const SUPERUSERS: &str = "system:masters";
 
-/// Approving needs the verb `approve` on the signer.
+/// Requires the verb `approve` on the signer to approve a CSR.
 pub struct CertificateApproval;
 
-/// Handing out a certificate needs the verb `sign` on the signer.
+/// Requires the verb `sign` on the signer to issue a certificate or to mark a CSR as failed.
 pub struct CertificateSigning;
 
-/// Writing a signer's ClusterTrustBundle needs the verb `attest` on the signer.
+/// Requires the verb `attest` on the signer to write one of its ClusterTrustBundles.
 pub struct ClusterTrustBundleAttest;
 
-/// The signer of API clients makes no superusers.
+/// Rejects CSRs for API client certificates in the group `system:masters`.
 pub struct CertificateSubjectRestriction;
 
 fn signer(object: &Value) -> &str {
@@ -32,12 +32,12 @@ fn signer(object: &Value) -> &str {
 }
 
 /// Whether the user holds `verb` on the signer, or on all signers of its domain.
-fn may(request: &Request<'_>, objects: &dyn Objects, verb: &str, signer: &str) -> bool {
-    let asks = |name: &str| {
-        objects.authorize(&Attributes { name, api_version: "*", ..Attributes::resource(request.user, verb, GROUP, "signers") }).allowed()
+fn is_authorized(request: &Request<'_>, cluster: &dyn Objects, verb: &str, signer: &str) -> bool {
+    let allowed = |name: &str| {
+        cluster.authorize(&Attributes { name, api_version: "*", ..Attributes::resource(request.user, verb, GROUP, "signers") }).allowed()
     };
     let domain = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));
-    asks(signer) || domain.is_some_and(|domain| asks(&domain))
+    allowed(signer) || domain.is_some_and(|domain| allowed(&domain))
 }
 
 #[async_trait]
@@ -50,10 +50,10 @@ impl Plugin for CertificateApproval {
         request.operation == Operation::Update && request.is(GROUP, RESOURCE, "approval")
     }
 
-    async fn validate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
-        // The signer cannot change: the stored one counts.
-        let signer = signer(request.stored());
-        if may(request, objects, "approve", signer) {
+    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+        // `signerName` is immutable, so use the stored one.
+        let signer = signer(request.old_object());
+        if is_authorized(request, cluster, "approve", signer) {
             return Ok(());
         }
         Err(request.forbidden(format!("user not permitted to approve requests with signerName {signer:?}")))
@@ -70,15 +70,15 @@ impl Plugin for CertificateSigning {
         request.operation == Operation::Update && request.is(GROUP, RESOURCE, "status")
     }
 
-    async fn validate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
+    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
         let signed = |csr: &Value| csr.pointer("/status/certificate").and_then(Value::as_str).unwrap_or_default().to_owned();
         let failed = |csr: &Value| condition(csr, "Failed").cloned();
-        let (old, new) = (request.stored(), request.new_object());
+        let (old, new) = (request.old_object(), request.new_object());
         if signed(old) == signed(new) && failed(old) == failed(new) {
             return Ok(());
         }
         let signer = signer(old);
-        if may(request, objects, "sign", signer) {
+        if is_authorized(request, cluster, "sign", signer) {
             return Ok(());
         }
         Err(request.forbidden(format!("user not permitted to sign requests with signerName {signer:?}")))
@@ -100,10 +100,10 @@ impl Plugin for ClusterTrustBundleAttest {
         request.writes(GROUP, "clustertrustbundles") && !signer(request.new_object()).is_empty()
     }
 
-    async fn validate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
+    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
         let signer = signer(request.new_object());
-        // The garbage collector speaks for no signer.
-        if grants_as_before(request.new_object(), request.stored()) || may(request, objects, "attest", signer) {
+        // The garbage collector must be able to update finalizers and owner references without permission on any signer.
+        if grants_as_before(request.new_object(), request.old_object()) || is_authorized(request, cluster, "attest", signer) {
             return Ok(());
         }
         Err(request.forbidden(format!("user not permitted to attest for signerName {signer:?}")))
@@ -120,8 +120,8 @@ impl Plugin for CertificateSubjectRestriction {
         request.creates(GROUP, RESOURCE) && signer(request.new_object()) == CLIENT_SIGNER
     }
 
-    async fn validate(&self, request: &mut Request<'_>, _objects: &dyn Objects) -> Result<(), Status> {
-        let organizations = asked(request, SigningRequest::organizations)?;
+    async fn validate(&self, request: &mut Request<'_>, _cluster: &dyn Objects) -> Result<(), Status> {
+        let organizations = subject_values(request, SigningRequest::organizations)?;
         if organizations.iter().any(|o| o == SUPERUSERS) {
             return Err(request.forbidden(format!("use of {CLIENT_SIGNER} signer with {SUPERUSERS} group is not allowed")));
         }
@@ -129,19 +129,19 @@ impl Plugin for CertificateSubjectRestriction {
     }
 }
 
-/// A node asks for the certificates of kubelets in its own name alone.
-pub(super) fn of_node(request: &Request<'_>) -> Result<(), Status> {
-    let own = &request.user.name;
-    let is_kubelets = request.creates(GROUP, RESOURCE) && KUBELET_SIGNERS.contains(&signer(request.new_object()));
-    if is_kubelets && asked(request, SigningRequest::common_names)? != [own.as_str()] {
-        return Err(request.forbidden(format!("can only create a node CSR with CN={own}")));
+/// The part of NodeRestriction that lets a node request kubelet certificates only in its own name.
+pub(super) fn admit_node_csr(request: &Request<'_>) -> Result<(), Status> {
+    let user_name = &request.user.name;
+    let is_kubelet_csr = request.creates(GROUP, RESOURCE) && KUBELET_SIGNERS.contains(&signer(request.new_object()));
+    if is_kubelet_csr && subject_values(request, SigningRequest::common_names)? != [user_name.as_str()] {
+        return Err(request.forbidden(format!("can only create a node CSR with CN={user_name}")));
     }
     Ok(())
 }
 
-/// What a signing request asks for in one part of its subject.
-fn asked(request: &Request<'_>, part: fn(&SigningRequest) -> Result<Vec<String>, String>) -> Result<Vec<String>, Status> {
+/// Parses the CSR and returns the values of one attribute of its subject.
+fn subject_values(request: &Request<'_>, attribute: fn(&SigningRequest) -> Result<Vec<String>, String>) -> Result<Vec<String>, Status> {
     let encoded = request.new_object().pointer("/spec/request").and_then(Value::as_str).unwrap_or_default();
     let pem = base64::engine::general_purpose::STANDARD.decode(encoded).map_err(|error| error.to_string());
-    pem.and_then(|pem| part(&SigningRequest::read(&pem)?)).map_err(|why| request.forbidden(format!("unable to parse csr: {why}")))
+    pem.and_then(|pem| attribute(&SigningRequest::read(&pem)?)).map_err(|why| request.forbidden(format!("unable to parse csr: {why}")))
 }

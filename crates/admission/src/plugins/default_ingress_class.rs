@@ -1,4 +1,4 @@
-//! DefaultIngressClass: an ingress that names no class gets the default one.
+//! The DefaultIngressClass plugin.
 
 use async_trait::async_trait;
 use tricorn_meta::Status;
@@ -7,9 +7,9 @@ use super::default_storage_class::newest_default;
 use crate::{Objects, Plugin, Request};
 
 const IS_DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
-const OLD_CLASS: &str = "kubernetes.io/ingress.class";
+const LEGACY_CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
-/// See the module.
+/// Sets the default IngressClass on a new Ingress that names no class.
 pub struct DefaultIngressClass;
 
 #[async_trait]
@@ -24,11 +24,11 @@ impl Plugin for DefaultIngressClass {
         }
         let ingress = request.new_object();
         let class = ingress.pointer("/spec/ingressClassName").is_some_and(|c| !c.is_null());
-        !class && ingress.pointer("/metadata/annotations").is_none_or(|a| a.get(OLD_CLASS).is_none())
+        !class && ingress.pointer("/metadata/annotations").is_none_or(|a| a.get(LEGACY_CLASS_ANNOTATION).is_none())
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
-        let classes = objects.list("networking.k8s.io", "ingressclasses", "").await?.items;
+    async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+        let classes = cluster.list("networking.k8s.io", "ingressclasses", "").await?.items;
         if let (Some(class), Some(ingress)) = (newest_default(&classes, &[IS_DEFAULT]), request.object.as_mut()) {
             tricorn_meta::json::set(ingress, "spec.ingressClassName", class);
         }

@@ -1,4 +1,4 @@
-//! DefaultStorageClass: a claim that names no class gets the default one.
+//! The DefaultStorageClass plugin.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ use tricorn_meta::Status;
 use crate::{Objects, Plugin, Request};
 
 const IS_DEFAULT: [&str; 2] = ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
-const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
+const LEGACY_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
-/// See the module.
+/// Sets the default StorageClass on a new claim that names no class.
 pub struct DefaultStorageClass;
 
-/// Of the objects that an annotation marks as default, the newest; of several the first by name.
+/// The name of the newest object that one of `annotations` marks as the default. Ties go to the first name in order.
 pub(super) fn newest_default<'a>(objects: &'a [Arc<Value>], annotations: &[&str]) -> Option<&'a str> {
     let annotated = |o: &Value| {
         let have = o.pointer("/metadata/annotations");
@@ -39,11 +39,11 @@ impl Plugin for DefaultStorageClass {
         }
         let claim = request.new_object();
         let class = claim.pointer("/spec/storageClassName").is_some_and(|c| !c.is_null());
-        !class && claim.pointer("/metadata/annotations").is_none_or(|a| a.get(OLD_CLASS).is_none())
+        !class && claim.pointer("/metadata/annotations").is_none_or(|a| a.get(LEGACY_CLASS_ANNOTATION).is_none())
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
-        let classes = objects.list("storage.k8s.io", "storageclasses", "").await?.items;
+    async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+        let classes = cluster.list("storage.k8s.io", "storageclasses", "").await?.items;
         if let (Some(class), Some(claim)) = (newest_default(&classes, &IS_DEFAULT), request.object.as_mut()) {
             tricorn_meta::json::set(claim, "spec.storageClassName", class);
         }

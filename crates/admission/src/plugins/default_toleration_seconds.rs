@@ -1,4 +1,4 @@
-//! DefaultTolerationSeconds: pods stay for a while on a node that is not ready or not reachable.
+//! The DefaultTolerationSeconds plugin.
 
 use async_trait::async_trait;
 use serde_json::{Value, json};
@@ -9,11 +9,11 @@ use crate::{Objects, Plugin, Request};
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 
-/// See the module.
+/// Adds time-limited tolerations for the `not-ready` and `unreachable` taints to pods that lack them, which delays their eviction.
 pub struct DefaultTolerationSeconds {
-    /// Seconds on a node that is not ready.
+    /// How long a pod tolerates a node that is not ready.
     pub not_ready_seconds: u32,
-    /// Seconds on a node that cannot be reached.
+    /// How long a pod tolerates an unreachable node.
     pub unreachable_seconds: u32,
 }
 
@@ -38,7 +38,7 @@ impl Plugin for DefaultTolerationSeconds {
         request.writes("", "pods")
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, _objects: &dyn Objects) -> Result<(), Status> {
+    async fn mutate(&self, request: &mut Request<'_>, _cluster: &dyn Objects) -> Result<(), Status> {
         let Some(spec) = request.object.as_mut().and_then(|pod| tricorn_meta::json::ensure_object(pod, "spec")) else { return Ok(()) };
         let tolerations = spec.entry("tolerations").or_insert_with(|| json!([]));
         if tolerations.is_null() {

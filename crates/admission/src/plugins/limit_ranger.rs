@@ -1,4 +1,4 @@
-//! LimitRanger: containers get a namespace's default requests and limits, and stay within its bounds.
+//! The LimitRanger plugin.
 
 use std::sync::Arc;
 
@@ -11,10 +11,11 @@ use tricorn_schema::usage::{Amounts, amounts, pod_total};
 use crate::{Objects, Operation, Plugin, Request};
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
-/// Amounts that all containers of a pod may be given, or held to. Each container meets each amount, and two small objects have thousands of both.
-const MOST_AMOUNTS: usize = 100_000;
+/// The limit for a pod's containers times the per-container amounts in its namespace's LimitRanges. The work is this product, and two small
+/// objects can have thousands of each.
+const MAX_CONTAINER_AMOUNTS: usize = 100_000;
 
-/// See the module.
+/// Gives containers their namespace's default requests and limits, and enforces the bounds of its LimitRanges on pods and claims.
 pub struct LimitRanger;
 
 fn is_pod(request: &Request<'_>) -> bool {
@@ -46,19 +47,20 @@ impl Plugin for LimitRanger {
     fn validates(&self, request: &Request<'_>) -> bool {
         match request.operation {
             Operation::Create => is_pod(request) || is_claim(request),
-            // What is on its way out must be able to lose its finalizers, whatever the limits have become.
+            // A claim that is being deleted must be able to lose its finalizers, even if it violates the current limits.
             Operation::Update => {
-                is_claim(request) && request.stored().pointer("/metadata/deletionTimestamp").is_none() || request.is("", "pods", "resize")
+                is_claim(request) && request.old_object().pointer("/metadata/deletionTimestamp").is_none()
+                    || request.is("", "pods", "resize")
             }
             _ => false,
         }
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
+    async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
         let mut notes = Vec::new();
-        for range in ranges(request, objects).await? {
+        for range in ranges(request, cluster).await? {
             let Some(pod) = request.object.as_mut() else { return Ok(()) };
-            complete(pod, &range, &mut notes);
+            apply_defaults(pod, &range, &mut notes);
         }
         if let (false, Some(pod)) = (notes.is_empty(), request.object.as_mut())
             && let Some(annotations) = tricorn_meta::json::ensure_object(pod, "metadata.annotations")
@@ -68,8 +70,8 @@ impl Plugin for LimitRanger {
         Ok(())
     }
 
-    async fn validate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
-        for range in ranges(request, objects).await? {
+    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+        for range in ranges(request, cluster).await? {
             let mut errors = Vec::new();
             for item in items(&range) {
                 match (kind(item), !is_claim(request)) {
@@ -91,24 +93,25 @@ impl Plugin for LimitRanger {
     }
 }
 
-/// The LimitRanges that a request is subject to.
-async fn ranges(request: &Request<'_>, objects: &dyn Objects) -> Result<Vec<Arc<Value>>, Status> {
-    let ranges = objects.list("", "limitranges", request.namespace).await?.items;
+/// The LimitRanges that apply to a request.
+async fn ranges(request: &Request<'_>, cluster: &dyn Objects) -> Result<Vec<Arc<Value>>, Status> {
+    let ranges = cluster.list("", "limitranges", request.namespace).await?.items;
     let of_containers = ranges.iter().flat_map(|range| items(range)).filter(|item| kind(item) == "Container");
     let each: usize = of_containers.filter_map(Value::as_object).flat_map(Map::values).filter_map(Value::as_object).map(Map::len).sum();
     let count = containers(request.new_object()).count();
-    if each * count > MOST_AMOUNTS {
-        let why = format!("{count} containers times {each} amounts in the LimitRanges of the namespace are more than {MOST_AMOUNTS}");
+    if each * count > MAX_CONTAINER_AMOUNTS {
+        let why =
+            format!("{count} containers times {each} amounts in the LimitRanges of the namespace are more than {MAX_CONTAINER_AMOUNTS}");
         return Err(request.forbidden(format!("{why}: use fewer of either")));
     }
     Ok(ranges)
 }
 
-/// Containers with the words that tell their kind. Ephemeral ones have no resources.
+/// The regular and init containers, each with its type as worded in messages. Ephemeral containers have no resources.
 fn containers(pod: &Value) -> impl Iterator<Item = (&'static str, &Value)> {
-    [("container", "/spec/containers"), ("init container", "/spec/initContainers")]
-        .into_iter()
-        .flat_map(move |(words, path)| pod.pointer(path).and_then(Value::as_array).into_iter().flatten().map(move |c| (words, c)))
+    [("container", "/spec/containers"), ("init container", "/spec/initContainers")].into_iter().flat_map(move |(container_type, path)| {
+        pod.pointer(path).and_then(Value::as_array).into_iter().flatten().map(move |c| (container_type, c))
+    })
 }
 
 fn requests(container: &Value) -> Amounts {
@@ -119,7 +122,7 @@ fn limits(container: &Value) -> Amounts {
     amounts(container.pointer("/resources/limits"))
 }
 
-/// The defaults of an item: what is not said follows from what is, as the kind's own defaulting has it.
+/// The default requests and limits of a LimitRange item. Missing ones are derived from its other fields, as in the defaulting of a LimitRange.
 fn defaults(item: &Value) -> (Map<String, Value>, Map<String, Value>) {
     let get = |key: &str| item.get(key).and_then(Value::as_object).cloned().unwrap_or_default();
     let fill = |into: &mut Map<String, Value>, from: &Map<String, Value>| {
@@ -135,18 +138,18 @@ fn defaults(item: &Value) -> (Map<String, Value>, Map<String, Value>) {
     (requests, limits)
 }
 
-fn complete(pod: &mut Value, range: &Value, notes: &mut Vec<String>) {
+fn apply_defaults(pod: &mut Value, range: &Value, notes: &mut Vec<String>) {
     for item in items(range).filter(|i| kind(i) == "Container") {
         let (default_requests, default_limits) = defaults(item);
-        for (words, list) in [("container", "containers"), ("init container", "initContainers")] {
+        for (container_type, list) in [("container", "containers"), ("init container", "initContainers")] {
             let containers = pod.get_mut("spec").and_then(|s| s.get_mut(list)).and_then(Value::as_array_mut);
             for container in containers.into_iter().flatten() {
-                // It is in every note, and has not been checked yet.
+                // The name is not validated yet and is repeated in every note, so truncate it.
                 let name = beginning(container.get("name").and_then(Value::as_str).unwrap_or_default(), 256).to_owned();
-                for (part, one, defaults) in [("requests", "request", &default_requests), ("limits", "limit", &default_limits)] {
+                for (part, singular, defaults) in [("requests", "request", &default_requests), ("limits", "limit", &default_limits)] {
                     let set = fill_in(container, part, defaults);
                     if !set.is_empty() {
-                        notes.push(format!("{} {one} for {words} {name}", set.join(", ")));
+                        notes.push(format!("{} {singular} for {container_type} {name}", set.join(", ")));
                     }
                 }
             }
@@ -154,7 +157,7 @@ fn complete(pod: &mut Value, range: &Value, notes: &mut Vec<String>) {
     }
 }
 
-/// Sets what a container leaves open; answers the names, sorted.
+/// Sets the requests or limits that a container lacks. Returns their names, sorted.
 fn fill_in(container: &mut Value, part: &str, defaults: &Map<String, Value>) -> Vec<String> {
     if defaults.is_empty() {
         return Vec::new();
@@ -191,14 +194,14 @@ fn check(item: &Value, requests: &Amounts, limits: &Amounts, errors: &mut Vec<St
         }
     }
     for (name, ratio) in amounts(item.get("maxLimitRequestRatio")) {
-        let told = format!("{name} max limit to request ratio per {what} is {ratio}");
+        let prefix = format!("{name} max limit to request ratio per {what} is {ratio}");
         match (requests.get(&name).filter(|r| !r.is_zero()), limits.get(&name).filter(|l| !l.is_zero())) {
-            (None, _) => errors.push(format!("{told}, but no request is specified or request is 0")),
-            (_, None) => errors.push(format!("{told}, but no limit is specified or limit is 0")),
+            (None, _) => errors.push(format!("{prefix}, but no request is specified or request is 0")),
+            (_, None) => errors.push(format!("{prefix}, but no limit is specified or limit is 0")),
             (Some(request), Some(limit)) => {
                 let actual = limit.milli_value() as f64 / request.milli_value() as f64;
                 if actual > ratio.milli_value() as f64 / 1000.0 {
-                    errors.push(format!("{told}, but provided ratio is {actual:.6}"));
+                    errors.push(format!("{prefix}, but provided ratio is {actual:.6}"));
                 }
             }
         }
@@ -206,9 +209,9 @@ fn check(item: &Value, requests: &Amounts, limits: &Amounts, errors: &mut Vec<St
 }
 
 fn check_claim(item: &Value, claim: &Value, errors: &mut Vec<String>) {
-    let asked = amounts(claim.pointer("/spec/resources/requests"));
+    let requests = amounts(claim.pointer("/spec/resources/requests"));
     for (name, min) in amounts(item.get("min")) {
-        match asked.get(&name) {
+        match requests.get(&name) {
             None => errors.push(format!("minimum {name} usage per PersistentVolumeClaim is {min}.  No request is specified")),
             Some(request) if *request < min => {
                 errors.push(format!("minimum {name} usage per PersistentVolumeClaim is {min}, but request is {request}"))
@@ -217,7 +220,7 @@ fn check_claim(item: &Value, claim: &Value, errors: &mut Vec<String>) {
         }
     }
     for (name, max) in amounts(item.get("max")) {
-        match asked.get(&name) {
+        match requests.get(&name) {
             None => errors.push(format!("maximum {name} usage per PersistentVolumeClaim is {max}.  No request is specified")),
             Some(request) if *request > max => {
                 errors.push(format!("maximum {name} usage per PersistentVolumeClaim is {max}, but request is {request}"))

@@ -1,4 +1,4 @@
-//! NamespaceLifecycle: nothing is created in a namespace that is not there or on its way out.
+//! The NamespaceLifecycle plugin.
 
 use std::sync::Arc;
 
@@ -9,20 +9,20 @@ use tricorn_meta::{Status, StatusCause};
 use crate::{Objects, Operation, Plugin, Request};
 
 /// Namespaces that cannot be deleted.
-const IMMORTAL: &[&str] = &["default", "kube-system", "kube-public"];
+const UNDELETABLE_NAMESPACES: &[&str] = &["default", "kube-system", "kube-public"];
 
-/// See the module.
+/// Rejects writes to a namespace that does not exist, new objects in a terminating one, and the deletion of system namespaces.
 pub struct NamespaceLifecycle;
 
 impl NamespaceLifecycle {
-    /// Upstream's name for it.
+    /// The plugin's name in kube-apiserver.
     pub const NAME: &str = "NamespaceLifecycle";
 
-    /// The namespace of the request, if it lets the request in.
-    pub(crate) async fn open(request: &Request<'_>, objects: &dyn Objects) -> Result<Arc<Value>, Status> {
-        let namespace = match objects.get("", "namespaces", "", request.namespace).await? {
+    /// Returns the request's namespace. Fails if it does not exist, or if it is terminating and the request is a create.
+    pub(crate) async fn check_namespace(request: &Request<'_>, cluster: &dyn Objects) -> Result<Arc<Value>, Status> {
+        let namespace = match cluster.get("", "namespaces", "", request.namespace).await? {
             Some(namespace) => Some(namespace),
-            None => objects.get_fresh("", "namespaces", "", request.namespace).await?,
+            None => cluster.get_fresh("", "namespaces", "", request.namespace).await?,
         };
         let namespace = namespace.ok_or_else(|| Status::not_found("", "namespaces", request.namespace))?;
         if request.operation == Operation::Create && namespace.pointer("/status/phase").and_then(Value::as_str) == Some("Terminating") {
@@ -44,7 +44,7 @@ impl Plugin for NamespaceLifecycle {
 
     fn mutates(&self, request: &Request<'_>) -> bool {
         match request.operation {
-            Operation::Delete => is_namespace(request) && IMMORTAL.contains(&request.name),
+            Operation::Delete => is_namespace(request) && UNDELETABLE_NAMESPACES.contains(&request.name),
             Operation::Create | Operation::Update => {
                 !request.namespace.is_empty() && !is_namespace(request) && request.resource.resource != "localsubjectaccessreviews"
             }
@@ -52,11 +52,11 @@ impl Plugin for NamespaceLifecycle {
         }
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
+    async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
         if request.operation == Operation::Delete {
             return Err(request.forbidden("this namespace may not be deleted"));
         }
-        Self::open(request, objects).await.map(|_| ())
+        Self::check_namespace(request, cluster).await.map(|_| ())
     }
 }
 

@@ -1,4 +1,4 @@
-//! NodeRestriction: a kubelet writes its own node and what runs on it, and nothing that would widen its reach.
+//! The NodeRestriction plugin.
 
 mod audience;
 
@@ -12,11 +12,11 @@ use tricorn_meta::json::{flag, list};
 
 use crate::{Objects, Operation, Plugin, Request};
 
-const NODES: &str = "system:nodes";
-const LEASES: &str = "kube-node-lease";
-const MIRROR: &str = "kubernetes.io/config.mirror";
+const NODES_GROUP: &str = "system:nodes";
+const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
+const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
-/// Labels of reserved prefixes that a kubelet may set on its node all the same.
+/// The labels under reserved prefixes that a kubelet may set on its node.
 const KUBELET_LABELS: &[&str] = &[
     "beta.kubernetes.io/arch",
     "beta.kubernetes.io/instance-type",
@@ -33,7 +33,7 @@ const KUBELET_LABELS: &[&str] = &[
     "topology.kubernetes.io/zone",
 ];
 
-/// See the module.
+/// Limits a kubelet's writes to its own node and that node's pods, and rejects changes that would give it access to more.
 pub struct NodeRestriction;
 
 fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
@@ -47,41 +47,41 @@ impl Plugin for NodeRestriction {
     }
 
     fn validates(&self, request: &Request<'_>) -> bool {
-        request.operation != Operation::Connect && request.user.in_group(NODES)
+        request.operation != Operation::Connect && request.user.in_group(NODES_GROUP)
     }
 
-    async fn validate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
+    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
         let Some(node) = node_of(request.user) else {
             return Err(request.forbidden(format!("could not determine node from user {:?}", request.user.name)));
         };
         match (request.resource.group.as_str(), request.resource.resource.as_str(), request.subresource) {
-            ("", "pods", "") => pod(request, objects, node).await,
-            ("", "pods", "status") => pod_status(request, node),
-            ("", "pods", "eviction") => eviction(request, objects, node).await,
+            ("", "pods", "") => admit_pod(request, cluster, node).await,
+            ("", "pods", "status") => admit_pod_status(request, node),
+            ("", "pods", "eviction") => admit_eviction(request, cluster, node).await,
             ("", "pods", other) => {
                 Err(request.forbidden(format!("unexpected pod subresource {other:?}, only 'status' and 'eviction' are allowed")))
             }
-            ("", "nodes", "" | "status") => own_node(request, node),
-            ("", "persistentvolumeclaims", "status") => claim_status(request, node),
+            ("", "nodes", "" | "status") => admit_node(request, node),
+            ("", "persistentvolumeclaims", "status") => admit_claim_status(request, node),
             ("", "persistentvolumeclaims", _) => Err(request.forbidden("may only update PVC status")),
-            ("", "serviceaccounts", "token") => token(request, objects, node).await,
-            ("coordination.k8s.io", "leases", _) => lease(request, node),
-            ("certificates.k8s.io", "certificatesigningrequests", _) => super::certificates::of_node(request),
-            ("storage.k8s.io", "csinodes", _) => csi_node(request, node),
-            ("resource.k8s.io", "resourceslices", _) => slice(request, node),
+            ("", "serviceaccounts", "token") => admit_token(request, cluster, node).await,
+            ("coordination.k8s.io", "leases", _) => admit_lease(request, node),
+            ("certificates.k8s.io", "certificatesigningrequests", _) => super::certificates::admit_node_csr(request),
+            ("storage.k8s.io", "csinodes", _) => admit_csi_node(request, node),
+            ("resource.k8s.io", "resourceslices", _) => admit_resource_slice(request, node),
             _ => Ok(()),
         }
     }
 }
 
-async fn pod(request: &Request<'_>, objects: &dyn Objects, node: &str) -> Result<(), Status> {
+async fn admit_pod(request: &Request<'_>, cluster: &dyn Objects, node: &str) -> Result<(), Status> {
     match request.operation {
-        Operation::Create => mirror_pod(request, objects, node).await,
+        Operation::Create => admit_mirror_pod(request, cluster, node).await,
         Operation::Delete => {
             let known = request.old_object.clone();
             let pod = match known {
                 Some(pod) => Some(pod),
-                None => objects.get("", "pods", request.namespace, request.name).await?,
+                None => cluster.get("", "pods", request.namespace, request.name).await?,
             };
             let pod = pod.ok_or_else(|| Status::not_found("", "pods", request.name))?;
             if text(&pod, "/spec/nodeName") == node {
@@ -96,24 +96,26 @@ async fn pod(request: &Request<'_>, objects: &dyn Objects, node: &str) -> Result
     }
 }
 
-/// A kubelet creates pods only to show the static ones that it runs; those refer to nothing but their node, and go with it.
-async fn mirror_pod(request: &Request<'_>, objects: &dyn Objects, node: &str) -> Result<(), Status> {
+/// A kubelet may create only mirror pods. They must be bound to and owned by its node, and reference no other API object.
+async fn admit_mirror_pod(request: &Request<'_>, cluster: &dyn Objects, node: &str) -> Result<(), Status> {
     let pod = request.new_object();
-    if pod.pointer("/metadata/annotations").and_then(|a| a.get(MIRROR)).is_none() {
-        return Err(request.forbidden(format!("pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods")));
+    if pod.pointer("/metadata/annotations").and_then(|a| a.get(MIRROR_ANNOTATION)).is_none() {
+        return Err(
+            request.forbidden(format!("pod does not have {MIRROR_ANNOTATION:?} annotation, node {node:?} can only create mirror pods"))
+        );
     }
     if text(pod, "/spec/nodeName") != node {
         return Err(request.forbidden(format!("node {node:?} can only create pods with spec.nodeName set to itself")));
     }
-    owner(request, objects, node).await?;
-    match reference(pod) {
+    check_owner(request, cluster, node).await?;
+    match referenced_kind(pod) {
         None => Ok(()),
         Some(what) => Err(request.forbidden(format!("node {node:?} can not create pods that reference {what}"))),
     }
 }
 
-/// Refuses a pod that has another owner than the node, or none.
-async fn owner(request: &Request<'_>, objects: &dyn Objects, node: &str) -> Result<(), Status> {
+/// Requires that the node is the pod's only owner.
+async fn check_owner(request: &Request<'_>, cluster: &dyn Objects, node: &str) -> Result<(), Status> {
     let owner = match list(request.new_object(), "metadata.ownerReferences") {
         [owner] => owner,
         [] => &Value::Null,
@@ -128,35 +130,35 @@ async fn owner(request: &Request<'_>, objects: &dyn Objects, node: &str) -> Resu
     if flag(owner, "blockOwnerDeletion") {
         return Err(request.forbidden(format!("node {node:?} must not set blockOwnerDeletion on an owner reference")));
     }
-    // A node that has just come shows its pods at once.
-    let known = objects.get_fresh("", "nodes", "", node).await?.ok_or_else(|| Status::not_found("", "nodes", node))?;
-    let (told, uid) = (text(owner, "/uid"), text(&known, "/metadata/uid"));
-    if told != uid {
-        return Err(request.forbidden(format!("node {node} UID mismatch: expected {told} got {uid}")));
+    // Bypass the cache: a node creates its mirror pods right after it registers.
+    let known = cluster.get_fresh("", "nodes", "", node).await?.ok_or_else(|| Status::not_found("", "nodes", node))?;
+    let (owner_uid, uid) = (text(owner, "/uid"), text(&known, "/metadata/uid"));
+    if owner_uid != uid {
+        return Err(request.forbidden(format!("node {node} UID mismatch: expected {owner_uid} got {uid}")));
     }
     Ok(())
 }
 
-/// What of the API a pod refers to, told as a plural or with its article.
-fn reference(pod: &Value) -> Option<&'static str> {
+/// The kind of API object that the pod references, if any, worded for the error message.
+fn referenced_kind(pod: &Value) -> Option<&'static str> {
     if !text(pod, "/spec/serviceAccountName").is_empty() {
         return Some("a service account");
     }
     if pod.pointer("/spec/resourceClaims").and_then(Value::as_array).is_some_and(|c| !c.is_empty()) {
         return Some("resourceclaims");
     }
-    let rendered = |what: &[&str]| contains_key(pod.get("spec").unwrap_or(&Value::Null), what);
-    if names_secrets(pod) {
+    let has_field = |what: &[&str]| contains_key(pod.get("spec").unwrap_or(&Value::Null), what);
+    if references_secrets(pod) {
         return Some("secrets");
     }
-    if rendered(&["configMapKeyRef", "configMapRef", "configMap"]) {
+    if has_field(&["configMapKeyRef", "configMapRef", "configMap"]) {
         return Some("configmaps");
     }
-    rendered(&["persistentVolumeClaim", "ephemeral"]).then_some("persistentvolumeclaims")
+    has_field(&["persistentVolumeClaim", "ephemeral"]).then_some("persistentvolumeclaims")
 }
 
-/// Whether a pod has a field that names a secret. Projected volumes have none: to them it is a `secret` with a `name`.
-pub(super) fn names_secrets(pod: &Value) -> bool {
+/// Whether a pod has a field that names a Secret. This does not cover projected volumes, which use `secret.name`.
+pub(super) fn references_secrets(pod: &Value) -> bool {
     let fields = ["secretKeyRef", "secretName", "secretRef", "nodePublishSecretRef", "imagePullSecrets"];
     contains_key(pod.get("spec").unwrap_or(&Value::Null), &fields)
 }
@@ -169,32 +171,32 @@ fn contains_key(value: &Value, keys: &[&str]) -> bool {
     }
 }
 
-fn pod_status(request: &Request<'_>, node: &str) -> Result<(), Status> {
+fn admit_pod_status(request: &Request<'_>, node: &str) -> Result<(), Status> {
     if request.operation != Operation::Update {
         return Err(request.forbidden(format!("unexpected operation {:?}", request.operation.as_str())));
     }
-    if text(request.stored(), "/spec/nodeName") != node {
+    if text(request.old_object(), "/spec/nodeName") != node {
         return Err(request.forbidden(format!("node {node:?} can only update pod status for pods with spec.nodeName set to itself")));
     }
     let labels = |pod: &Value| pod.pointer("/metadata/labels").cloned().unwrap_or_default();
-    if labels(request.stored()) != labels(request.new_object()) {
+    if labels(request.old_object()) != labels(request.new_object()) {
         return Err(request.forbidden(format!("node {node:?} cannot update labels through pod status")));
     }
-    // The node may read what claims these name, whose ever they are.
-    for (field, told) in [
+    // The node authorizer lets a node read any claim that these fields name. The typo "statues" is Kubernetes' own.
+    for (field, description) in [
         ("resourceClaimStatuses", "resource claim statues"),
         ("extendedResourceClaimStatus", "extended resource claim status"),
         ("nodeAllocatableResourceClaimStatuses", "node allocatable resource claim statuses"),
     ] {
         let status = |pod: &Value| pod.get("status").and_then(|status| status.get(field)).cloned().unwrap_or_default();
-        if status(request.stored()) != status(request.new_object()) {
-            return Err(request.forbidden(format!("node {node:?} cannot update {told}")));
+        if status(request.old_object()) != status(request.new_object()) {
+            return Err(request.forbidden(format!("node {node:?} cannot update {description}")));
         }
     }
     Ok(())
 }
 
-async fn eviction(request: &Request<'_>, objects: &dyn Objects, node: &str) -> Result<(), Status> {
+async fn admit_eviction(request: &Request<'_>, cluster: &dyn Objects, node: &str) -> Result<(), Status> {
     if request.operation != Operation::Create {
         return Err(request.forbidden(format!("unexpected operation {:?}", request.operation.as_str())));
     }
@@ -202,15 +204,15 @@ async fn eviction(request: &Request<'_>, objects: &dyn Objects, node: &str) -> R
     if name.is_empty() {
         return Err(request.forbidden("could not determine pod from request data"));
     }
-    let pod = objects.get("", "pods", request.namespace, name).await?.ok_or_else(|| Status::not_found("", "pods", name))?;
+    let pod = cluster.get("", "pods", request.namespace, name).await?.ok_or_else(|| Status::not_found("", "pods", name))?;
     if text(&pod, "/spec/nodeName") != node {
         return Err(request.forbidden(format!("node {node} can only evict pods with spec.nodeName set to itself")));
     }
     Ok(())
 }
 
-fn own_node(request: &Request<'_>, node: &str) -> Result<(), Status> {
-    let (old, new) = (request.stored(), request.new_object());
+fn admit_node(request: &Request<'_>, node: &str) -> Result<(), Status> {
+    let (old, new) = (request.old_object(), request.new_object());
     let name = match request.operation {
         Operation::Create => text(new, "/metadata/name"),
         _ => request.name,
@@ -248,7 +250,7 @@ fn changed_labels<'a>(old: &'a Value, new: &'a Value) -> BTreeSet<&'a str> {
     keys.filter(|k| old.and_then(|l| l.get(*k)) != new.and_then(|l| l.get(*k))).map(String::as_str).collect()
 }
 
-/// Whether a node may not change this label of itself.
+/// Whether a node is forbidden to change this label on itself.
 fn is_reserved(label: &str) -> bool {
     let Some((domain, _)) = label.split_once('/') else { return false };
     let of = |suffix: &str| domain == suffix || domain.strip_suffix(suffix).is_some_and(|d| d.ends_with('.'));
@@ -261,11 +263,11 @@ fn is_reserved(label: &str) -> bool {
     !KUBELET_LABELS.contains(&label) && !of("kubelet.kubernetes.io") && !of("node.kubernetes.io")
 }
 
-fn claim_status(request: &Request<'_>, node: &str) -> Result<(), Status> {
+fn admit_claim_status(request: &Request<'_>, node: &str) -> Result<(), Status> {
     if request.operation != Operation::Update {
         return Err(request.forbidden(format!("unexpected operation {:?}", request.operation.as_str())));
     }
-    let rest = |claim: &Value| {
+    let protected_fields = |claim: &Value| {
         let mut claim = claim.clone();
         for path in [
             "status.conditions",
@@ -279,7 +281,7 @@ fn claim_status(request: &Request<'_>, node: &str) -> Result<(), Status> {
         }
         claim
     };
-    if rest(request.stored()) != rest(request.new_object()) {
+    if protected_fields(request.old_object()) != protected_fields(request.new_object()) {
         return Err(
             request.forbidden(format!("node {node:?} is not allowed to update fields other than status.quantity and status.conditions"))
         );
@@ -287,8 +289,8 @@ fn claim_status(request: &Request<'_>, node: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// A kubelet asks for tokens of the pods that it runs, bound to them.
-async fn token(request: &Request<'_>, objects: &dyn Objects, node: &str) -> Result<(), Status> {
+/// A kubelet may request only tokens that are bound to one of its pods, for that pod's service account.
+async fn admit_token(request: &Request<'_>, cluster: &dyn Objects, node: &str) -> Result<(), Status> {
     let bound = request.new_object().pointer("/spec/boundObjectRef").unwrap_or(&Value::Null);
     if text(bound, "/kind") != "Pod" || text(bound, "/apiVersion") != "v1" || text(bound, "/name").is_empty() {
         return Err(request.forbidden("node requested token not bound to a pod"));
@@ -297,7 +299,7 @@ async fn token(request: &Request<'_>, objects: &dyn Objects, node: &str) -> Resu
     if uid.is_empty() {
         return Err(request.forbidden("node requested token with a pod binding without a uid"));
     }
-    let pod = objects.get("", "pods", request.namespace, name).await?.ok_or_else(|| Status::not_found("", "pods", name))?;
+    let pod = cluster.get("", "pods", request.namespace, name).await?.ok_or_else(|| Status::not_found("", "pods", name))?;
     if text(&pod, "/metadata/uid") != uid {
         let actual = text(&pod, "/metadata/uid");
         return Err(request.forbidden(format!("the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then recreated: {actual}")));
@@ -308,12 +310,12 @@ async fn token(request: &Request<'_>, objects: &dyn Objects, node: &str) -> Resu
     if text(&pod, "/spec/serviceAccountName") != request.name {
         return Err(request.forbidden("node requested token for a service account that its pod does not run as"));
     }
-    audience::check(request, objects, &pod).await
+    audience::check(request, cluster, &pod).await
 }
 
-fn lease(request: &Request<'_>, node: &str) -> Result<(), Status> {
-    if request.namespace != LEASES {
-        return Err(request.forbidden(format!("can only access leases in the {LEASES:?} system namespace")));
+fn admit_lease(request: &Request<'_>, node: &str) -> Result<(), Status> {
+    if request.namespace != NODE_LEASE_NAMESPACE {
+        return Err(request.forbidden(format!("can only access leases in the {NODE_LEASE_NAMESPACE:?} system namespace")));
     }
     let name = if request.operation == Operation::Create { text(request.new_object(), "/metadata/name") } else { request.name };
     if name != node {
@@ -322,7 +324,7 @@ fn lease(request: &Request<'_>, node: &str) -> Result<(), Status> {
     Ok(())
 }
 
-fn csi_node(request: &Request<'_>, node: &str) -> Result<(), Status> {
+fn admit_csi_node(request: &Request<'_>, node: &str) -> Result<(), Status> {
     let name = if request.operation == Operation::Create { text(request.new_object(), "/metadata/name") } else { request.name };
     if name != node {
         return Err(request.forbidden("can only access CSINode with the same name as the requesting node"));
@@ -330,13 +332,13 @@ fn csi_node(request: &Request<'_>, node: &str) -> Result<(), Status> {
     Ok(())
 }
 
-fn slice(request: &Request<'_>, node: &str) -> Result<(), Status> {
+fn admit_resource_slice(request: &Request<'_>, node: &str) -> Result<(), Status> {
     let (object, verb) = match request.operation {
         Operation::Create => (request.new_object(), "create"),
-        Operation::Update => (request.stored(), "update"),
-        _ => (request.stored(), "delete"),
+        Operation::Update => (request.old_object(), "update"),
+        _ => (request.old_object(), "delete"),
     };
-    // A deletion of the collection has no object; the authorizer has checked its selector.
+    // A deletecollection has no object. The authorizer has checked its field selector.
     if !object.is_null() && text(object, "/spec/nodeName") != node {
         return Err(request.forbidden(format!("can only {verb} ResourceSlice with the same NodeName as the requesting node")));
     }

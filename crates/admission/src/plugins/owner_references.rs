@@ -1,5 +1,4 @@
-//! OwnerReferencesPermissionEnforcement (not on by default): who may not delete an object may not make it depend on another,
-//! and who blocks an owner's deletion must be allowed to change the owner's finalizers.
+//! The OwnerReferencesPermissionEnforcement plugin, which is not enabled by default.
 
 use async_trait::async_trait;
 use serde_json::Value;
@@ -8,7 +7,7 @@ use tricorn_meta::Status;
 
 use crate::{Objects, Operation, Plugin, Request};
 
-/// See the module.
+/// Requires `delete` on an object to change its owner references, and `update` on an owner's finalizers to set `blockOwnerDeletion`.
 pub struct OwnerReferencesPermissionEnforcement;
 
 fn owners(object: &Value) -> &[Value] {
@@ -26,10 +25,10 @@ impl Plugin for OwnerReferencesPermissionEnforcement {
     }
 
     fn validates(&self, request: &Request<'_>) -> bool {
-        matches!(request.operation, Operation::Create | Operation::Update) && owners(request.new_object()) != owners(request.stored())
+        matches!(request.operation, Operation::Create | Operation::Update) && owners(request.new_object()) != owners(request.old_object())
     }
 
-    async fn validate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
+    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
         if request.operation == Operation::Update {
             let delete = Attributes {
                 namespace: request.namespace,
@@ -37,11 +36,11 @@ impl Plugin for OwnerReferencesPermissionEnforcement {
                 api_version: &request.resource.version,
                 ..Attributes::resource(request.user, "delete", &request.resource.group, &request.resource.resource)
             };
-            if !objects.authorize(&delete).allowed() {
+            if !cluster.authorize(&delete).allowed() {
                 return Err(request.forbidden("cannot set an ownerRef on a resource you can't delete: "));
             }
         }
-        for owner in owners(request.new_object()).iter().filter(|o| blocks(o) && !owners(request.stored()).contains(o)) {
+        for owner in owners(request.new_object()).iter().filter(|o| blocks(o) && !owners(request.old_object()).contains(o)) {
             let text = |key: &str| owner.get(key).and_then(Value::as_str).unwrap_or_default();
             let (group, _) = tricorn_meta::gvk::split_api_version(text("apiVersion"));
             let plural = plural(text("kind"));
@@ -51,7 +50,7 @@ impl Plugin for OwnerReferencesPermissionEnforcement {
                 subresource: "finalizers",
                 ..Attributes::resource(request.user, "update", group, &plural)
             };
-            if !objects.authorize(&update).allowed() {
+            if !cluster.authorize(&update).allowed() {
                 return Err(request
                     .forbidden("cannot set blockOwnerDeletion if an ownerReference refers to a resource you can't set finalizers on: "));
             }
@@ -60,7 +59,7 @@ impl Plugin for OwnerReferencesPermissionEnforcement {
     }
 }
 
-/// The plural that a kind has if it follows the rules of English, as all built-in kinds do.
+/// Guesses a kind's resource name by the rules of English plurals.
 fn plural(kind: &str) -> String {
     let lower = kind.to_lowercase();
     match lower.as_bytes() {

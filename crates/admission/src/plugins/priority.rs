@@ -1,4 +1,4 @@
-//! Priority: the name of a priority class becomes the number that the scheduler sorts by.
+//! The Priority plugin.
 
 use std::sync::Arc;
 
@@ -10,12 +10,12 @@ use crate::{Objects, Operation, Plugin, Request};
 
 const GROUP: &str = "scheduling.k8s.io";
 const RESOURCE: &str = "priorityclasses";
-const PREEMPT: &str = "PreemptLowerPriority";
+const DEFAULT_PREEMPTION_POLICY: &str = "PreemptLowerPriority";
 
-/// Classes that are there in every cluster, with their values.
-const SYSTEM: [(&str, i64); 2] = [("system-node-critical", 2_000_001_000), ("system-cluster-critical", 2_000_000_000)];
+/// The classes that exist in every cluster, with their values.
+const SYSTEM_CLASSES: [(&str, i64); 2] = [("system-node-critical", 2_000_001_000), ("system-cluster-critical", 2_000_000_000)];
 
-/// See the module.
+/// Resolves a pod's priority class to its priority and preemption policy. Also protects the system classes and allows only one default class.
 pub struct Priority;
 
 #[async_trait]
@@ -32,15 +32,15 @@ impl Plugin for Priority {
         request.is(GROUP, RESOURCE, "")
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
+    async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
         if let Some(stored) = request.old_object.clone() {
-            keep(request, &stored);
+            keep_resolved_fields(request, &stored);
             return Ok(());
         }
         let name = request.new_object().pointer("/spec/priorityClassName").and_then(Value::as_str).unwrap_or_default().to_owned();
-        let class = if name.is_empty() { default_class(objects).await? } else { Some(find(request, objects, &name).await?) };
+        let class = if name.is_empty() { default_class(cluster).await? } else { Some(find(request, cluster, &name).await?) };
         let class = class.unwrap_or_default();
-        check_sent(request, &class)?;
+        check_client_values(request, &class)?;
         if let Some(spec) = request.object.as_mut().and_then(|pod| tricorn_meta::json::ensure_object(pod, "spec")) {
             if !class.name.is_empty() {
                 spec.insert("priorityClassName".into(), class.name.into());
@@ -51,8 +51,8 @@ impl Plugin for Priority {
         Ok(())
     }
 
-    async fn validate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
-        if request.operation == Operation::Delete && SYSTEM.iter().any(|(name, _)| *name == request.name) {
+    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+        if request.operation == Operation::Delete && SYSTEM_CLASSES.iter().any(|(name, _)| *name == request.name) {
             return Err(request.forbidden("this is a system priority class and cannot be deleted"));
         }
         let new = request.new_object();
@@ -60,7 +60,7 @@ impl Plugin for Priority {
             return Ok(());
         }
         let own = new.pointer("/metadata/name");
-        for other in objects.list(GROUP, RESOURCE, "").await?.items {
+        for other in cluster.list(GROUP, RESOURCE, "").await?.items {
             let name = other.pointer("/metadata/name");
             if name != own && other.get("globalDefault").and_then(Value::as_bool) == Some(true) {
                 let name = name.and_then(Value::as_str).unwrap_or_default();
@@ -79,7 +79,7 @@ struct Class {
 
 impl Default for Class {
     fn default() -> Self {
-        Self { name: String::new(), value: 0, policy: PREEMPT.to_owned() }
+        Self { name: String::new(), value: 0, policy: DEFAULT_PREEMPTION_POLICY.to_owned() }
     }
 }
 
@@ -88,13 +88,13 @@ impl Class {
         Class {
             name: object.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default().to_owned(),
             value: object.get("value").and_then(Value::as_i64).unwrap_or_default(),
-            policy: object.get("preemptionPolicy").and_then(Value::as_str).unwrap_or(PREEMPT).to_owned(),
+            policy: object.get("preemptionPolicy").and_then(Value::as_str).unwrap_or(DEFAULT_PREEMPTION_POLICY).to_owned(),
         }
     }
 }
 
-/// An update that leaves the resolved fields out does not mean to clear them.
-fn keep(request: &mut Request<'_>, stored: &Arc<Value>) {
+/// Copies the resolved fields from the stored pod if an update omits them.
+fn keep_resolved_fields(request: &mut Request<'_>, stored: &Arc<Value>) {
     let Some(spec) = request.object.as_mut().and_then(|pod| pod.get_mut("spec")).and_then(Value::as_object_mut) else { return };
     for field in ["priority", "preemptionPolicy"] {
         if let (None | Some(Value::Null), Some(value)) = (spec.get(field), stored.pointer(&format!("/spec/{field}"))) {
@@ -103,28 +103,28 @@ fn keep(request: &mut Request<'_>, stored: &Arc<Value>) {
     }
 }
 
-async fn find(request: &Request<'_>, objects: &dyn Objects, name: &str) -> Result<Class, Status> {
-    if let Some(object) = objects.get(GROUP, RESOURCE, "", name).await? {
+async fn find(request: &Request<'_>, cluster: &dyn Objects, name: &str) -> Result<Class, Status> {
+    if let Some(object) = cluster.get(GROUP, RESOURCE, "", name).await? {
         return Ok(Class::of(&object));
     }
-    if let Some((name, value)) = SYSTEM.iter().find(|(system, _)| *system == name) {
-        return Ok(Class { name: (*name).to_owned(), value: *value, policy: PREEMPT.to_owned() });
+    if let Some((name, value)) = SYSTEM_CLASSES.iter().find(|(system, _)| *system == name) {
+        return Ok(Class { name: (*name).to_owned(), value: *value, policy: DEFAULT_PREEMPTION_POLICY.to_owned() });
     }
-    match objects.get_fresh(GROUP, RESOURCE, "", name).await? {
+    match cluster.get_fresh(GROUP, RESOURCE, "", name).await? {
         Some(object) => Ok(Class::of(&object)),
         None => Err(request.forbidden(format!("no PriorityClass with name {name} was found"))),
     }
 }
 
-/// The class marked as default; of several the one with the lowest value.
-async fn default_class(objects: &dyn Objects) -> Result<Option<Class>, Status> {
-    let classes = objects.list(GROUP, RESOURCE, "").await?.items;
+/// The class with `globalDefault`. If there are several, the one with the lowest value.
+async fn default_class(cluster: &dyn Objects) -> Result<Option<Class>, Status> {
+    let classes = cluster.list(GROUP, RESOURCE, "").await?.items;
     let defaults = classes.iter().filter(|c| c.get("globalDefault").and_then(Value::as_bool) == Some(true));
     Ok(defaults.map(|c| Class::of(c)).min_by_key(|c| c.value))
 }
 
-/// The number is for the server to set: one that was sent must be the one that is computed.
-fn check_sent(request: &Request<'_>, class: &Class) -> Result<(), Status> {
+/// If the client set `priority` or `preemptionPolicy`, they must equal those of the class.
+fn check_client_values(request: &Request<'_>, class: &Class) -> Result<(), Status> {
     let spec = request.new_object().get("spec").unwrap_or(&Value::Null);
     if let Some(sent) = spec.get("priority").and_then(Value::as_i64)
         && sent != class.value

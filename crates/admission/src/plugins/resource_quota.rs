@@ -1,5 +1,5 @@
-//! ResourceQuota: what a namespace may use altogether. A request is charged to the quota's status, in one transaction with what it writes; when
-//! something goes away the quota controller counts anew.
+//! The ResourceQuota plugin. A request's usage is added to the quota's status in the same transaction as its write. Only the quota controller
+//! lowers the usage, when it recounts after a deletion.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -14,32 +14,32 @@ use tricorn_schema::usage::{self, Amounts, amounts};
 
 use crate::{Objects, Operation, Request};
 
-/// Resources that each container must name once a quota does.
-const CONSTRAINED: &[&str] = &["cpu", "limits.cpu", "limits.memory", "memory", "requests.cpu", "requests.memory"];
+/// If a quota limits one of these resources, every container must specify it.
+const REQUIRED_RESOURCES: &[&str] = &["cpu", "limits.cpu", "limits.memory", "memory", "requests.cpu", "requests.memory"];
 
-/// How long a request waits for those before it in its namespace.
-const MAX_WAIT: Duration = Duration::from_secs(30);
+/// How long a request waits for its namespace's lock.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Requests of one namespace are charged one after another; namespaces share these many places to queue.
-const QUEUES: usize = 64;
+/// The requests of a namespace are charged one at a time. Namespaces are hashed onto this many locks.
+const LOCK_STRIPES: usize = 64;
 
-/// See the module.
+/// Rejects requests that would exceed a quota of their namespace, and computes the new usage for all others.
 pub struct ResourceQuota {
-    queues: [Arc<Mutex<()>>; QUEUES],
+    locks: [Arc<Mutex<()>>; LOCK_STRIPES],
 }
 
 impl Default for ResourceQuota {
     fn default() -> Self {
-        Self { queues: std::array::from_fn(|_| Arc::default()) }
+        Self { locks: std::array::from_fn(|_| Arc::default()) }
     }
 }
 
 impl ResourceQuota {
-    fn queue(&self, namespace: &str) -> Arc<Mutex<()>> {
+    fn namespace_lock(&self, namespace: &str) -> Arc<Mutex<()>> {
         let mut hasher = DefaultHasher::new();
         namespace.hash(&mut hasher);
-        let at = hasher.finish() % QUEUES as u64;
-        self.queues[usize::try_from(at).unwrap_or(0)].clone()
+        let at = hasher.finish() % LOCK_STRIPES as u64;
+        self.locks[usize::try_from(at).unwrap_or(0)].clone()
     }
 }
 
@@ -47,53 +47,56 @@ fn name(quota: &Value) -> &str {
     quota.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default()
 }
 
-/// What a write is charged, and what must still be so when it is stored.
+/// The quota updates of a write, and the preconditions under which it may commit.
 #[derive(Debug, Default)]
 pub struct Charges {
-    /// Quotas as they are with the write, each with the resourceVersion of what was charged. They are stored in one transaction with the object:
-    /// so nothing is there that was not charged, and nothing is charged that is not there.
+    /// The quotas with their new usage, each with the resourceVersion at which it was read. They are stored in one transaction with the object,
+    /// so no object exists uncharged and no charge exists without its object.
     pub quotas: Vec<Value>,
-    /// The request's turn in its namespace, to be held until then.
+    /// The namespace's lock. Hold it until the write has finished.
+    // RENAME: namespace_lock
     pub turn: Option<OwnedMutexGuard<()>>,
-    /// The revision at which the quotas of the namespace were looked at; `None` if no quota can concern the request. One that has been written since may
-    /// want to be charged too.
+    /// The revision at which the namespace's quotas were listed, or `None` if no quota can apply. A quota that was written later may need to be
+    /// charged too.
+    // RENAME: listed_at_revision
     pub as_of: Option<i64>,
-    /// Those of them that are not charged, and will limit what the request wants as soon as their controller has seen to their status.
+    /// The quotas that were not charged only because the quota controller has yet to copy a limit from their spec to their status.
+    // RENAME: pending_quotas
     pub unsettled: Vec<Arc<Value>>,
-    /// The namespace that something new goes into, as it was looked at. Where it has changed since, it may be on its way out.
+    /// The namespace of a new object, as it was read. If it has changed since, it may be terminating.
     pub namespace: Option<Arc<Value>>,
 }
 
 impl ResourceQuota {
-    /// Upstream's name for it.
+    /// The plugin's name in kube-apiserver.
     pub const NAME: &str = "ResourceQuota";
 
-    /// Charges the quotas that the request concerns, or refuses it.
-    pub async fn charge(&self, request: &Request<'_>, objects: &dyn Objects) -> Result<Charges, Status> {
+    /// Charges the quotas that match the request, or rejects it.
+    pub async fn charge(&self, request: &Request<'_>, cluster: &dyn Objects) -> Result<Charges, Status> {
         if !is_charged(request) {
             return Ok(Charges::default());
         }
-        let known = objects.list("", "resourcequotas", request.namespace).await?;
-        let free = Charges { as_of: Some(known.revision), ..Charges::default() };
-        if !known.items.iter().any(|quota| concerns(quota, request)) {
-            return Ok(free);
+        let listed = cluster.list("", "resourcequotas", request.namespace).await?;
+        let no_charges = Charges { as_of: Some(listed.revision), ..Charges::default() };
+        if !listed.items.iter().any(|quota| matches_scope(quota, request)) {
+            return Ok(no_charges);
         }
-        let (whole, more) = wanted(request);
-        let wanted = |quota: &Value| if has_counted(quota, request) { &more } else { &whole };
-        // What costs nothing need not wait for those that do.
-        let costs = |quota: &Value| !matches!(check(request, quota, wanted(quota)), Ok(None)) || is_unsettled(quota, wanted(quota));
-        if !known.items.iter().any(|quota| concerns(quota, request) && costs(quota)) {
-            return Ok(free);
+        let (total, delta) = requested_usage(request);
+        let requested = |quota: &Value| if was_in_scope(quota, request) { &delta } else { &total };
+        // A request that is charged nothing does not wait for the lock.
+        let costs = |quota: &Value| !matches!(check(request, quota, requested(quota)), Ok(None)) || is_pending(quota, requested(quota));
+        if !listed.items.iter().any(|quota| matches_scope(quota, request) && costs(quota)) {
+            return Ok(no_charges);
         }
         let timed_out = |_| Status::internal("resource quota evaluation timed out");
-        let turn = timeout(MAX_WAIT, self.queue(request.namespace).lock_owned()).await.map_err(timed_out)?;
-        // Whoever was before in the queue has charged them meanwhile.
-        let known = objects.list("", "resourcequotas", request.namespace).await?;
-        let mut charges = Charges { turn: Some(turn), as_of: Some(known.revision), ..Charges::default() };
-        for quota in known.items.iter().filter(|quota| concerns(quota, request)) {
-            match charge(request, objects, quota, wanted(quota)).await? {
+        let guard = timeout(LOCK_TIMEOUT, self.namespace_lock(request.namespace).lock_owned()).await.map_err(timed_out)?;
+        // List again: earlier holders of the lock have charged the quotas.
+        let listed = cluster.list("", "resourcequotas", request.namespace).await?;
+        let mut charges = Charges { turn: Some(guard), as_of: Some(listed.revision), ..Charges::default() };
+        for quota in listed.items.iter().filter(|quota| matches_scope(quota, request)) {
+            match charge(request, cluster, quota, requested(quota)).await? {
                 Some(charged) => charges.quotas.push(charged),
-                None if is_unsettled(quota, wanted(quota)) => charges.unsettled.push(quota.clone()),
+                None if is_pending(quota, requested(quota)) => charges.unsettled.push(quota.clone()),
                 None => {}
             }
         }
@@ -101,10 +104,10 @@ impl ResourceQuota {
     }
 }
 
-/// Whether a quota is going to limit something of `wanted`, and does not yet.
-fn is_unsettled(quota: &Value, wanted: &Amounts) -> bool {
+/// Whether the quota's spec limits a requested resource that its status does not list yet.
+fn is_pending(quota: &Value, requested: &Amounts) -> bool {
     let names = |part: &str, name: &str| quota[part]["hard"].get(name).is_some();
-    wanted.iter().any(|(name, amount)| *amount > Quantity::ZERO && names("spec", name) && !names("status", name))
+    requested.iter().any(|(name, amount)| *amount > Quantity::ZERO && names("spec", name) && !names("status", name))
 }
 
 fn is_charged(request: &Request<'_>) -> bool {
@@ -119,70 +122,72 @@ fn is_charged(request: &Request<'_>) -> bool {
         }
 }
 
-fn concerns(quota: &Value, request: &Request<'_>) -> bool {
+fn matches_scope(quota: &Value, request: &Request<'_>) -> bool {
     usage::matches(quota, &request.resource.group, &request.resource.resource, request.new_object())
 }
 
-/// Whether the object was in the quota's scope before the request too.
-fn has_counted(quota: &Value, request: &Request<'_>) -> bool {
-    request.operation == Operation::Update && usage::matches(quota, &request.resource.group, &request.resource.resource, request.stored())
+/// Whether the object already matched the quota's scope before this update.
+fn was_in_scope(quota: &Value, request: &Request<'_>) -> bool {
+    request.operation == Operation::Update
+        && usage::matches(quota, &request.resource.group, &request.resource.resource, request.old_object())
 }
 
-/// What the object uses after the request, and how much more that is than before.
-fn wanted(request: &Request<'_>) -> (Amounts, Amounts) {
+/// Returns the object's total usage after the request, and its difference to the usage before.
+fn requested_usage(request: &Request<'_>) -> (Amounts, Amounts) {
     let used = |object: &Value| usage::usage(&request.resource.group, &request.resource.resource, object, None);
-    let whole = used(request.new_object());
-    let mut more = whole.clone();
-    for (name, before) in used(request.stored()) {
-        let now = whole.get(&name).copied().unwrap_or(Quantity::ZERO);
-        more.insert(name, now - before);
+    let total = used(request.new_object());
+    let mut delta = total.clone();
+    for (name, before) in used(request.old_object()) {
+        let now = total.get(&name).copied().unwrap_or(Quantity::ZERO);
+        delta.insert(name, now - before);
     }
-    (whole, more)
+    (total, delta)
 }
 
-/// Charges one quota. What this server knows of it may be old: enough to charge it, since old charges are not stored, but not to refuse anybody.
-async fn charge(request: &Request<'_>, objects: &dyn Objects, quota: &Value, wanted: &Amounts) -> Result<Option<Value>, Status> {
-    let refusal = match check(request, quota, wanted) {
-        Err(refusal) => refusal,
+/// Charges one quota. The cached quota is enough to accept a request: if it is stale, the transaction fails and the request is charged again.
+/// A rejection has no such check, so it is confirmed with a linearizable read.
+async fn charge(request: &Request<'_>, cluster: &dyn Objects, quota: &Value, requested: &Amounts) -> Result<Option<Value>, Status> {
+    let rejection = match check(request, quota, requested) {
+        Err(rejection) => rejection,
         checked => return checked,
     };
-    match objects.get_fresh("", "resourcequotas", request.namespace, name(quota)).await? {
-        Some(fresh) if fresh.as_ref() != quota => check(request, &fresh, wanted),
-        Some(_) => Err(refusal),
+    match cluster.get_fresh("", "resourcequotas", request.namespace, name(quota)).await? {
+        Some(fresh) if fresh.as_ref() != quota => check(request, &fresh, requested),
+        Some(_) => Err(rejection),
         None => Ok(None),
     }
 }
 
-/// The quota with its new usage; `None` if the request does not concern it.
-fn check(request: &Request<'_>, quota: &Value, wanted: &Amounts) -> Result<Option<Value>, Status> {
+/// Returns the quota with its new usage, or `None` if the request adds nothing to it.
+fn check(request: &Request<'_>, quota: &Value, requested: &Amounts) -> Result<Option<Value>, Status> {
     let hard = amounts(quota.pointer("/status/hard"));
     let used = amounts(quota.pointer("/status/used"));
     if request.operation == Operation::Create
-        && let Err(missing) = constraints(request, &hard)
+        && let Err(missing) = check_required_resources(request, &hard)
     {
         return Err(request.forbidden(format!("failed quota: {}: {missing}", name(quota))));
     }
-    let mut concerned: Amounts =
-        wanted.iter().filter(|(name, amount)| hard.contains_key(*name) && !amount.is_zero()).map(|(n, a)| (n.clone(), *a)).collect();
+    let mut limited: Amounts =
+        requested.iter().filter(|(name, amount)| hard.contains_key(*name) && !amount.is_zero()).map(|(n, a)| (n.clone(), *a)).collect();
     if request.subresource == "resize"
-        && request.stored().pointer("/spec/nodeName").is_some()
-        && concerned.values().any(|more| *more < Quantity::ZERO)
+        && request.old_object().pointer("/spec/nodeName").is_some()
+        && limited.values().any(|delta| *delta < Quantity::ZERO)
     {
-        // Its containers would keep what the quota gives to others then.
+        // The running containers would keep resources that the quota then grants to other pods.
         return Err(request.forbidden(format!("failed quota: {}: making a pod on a node smaller is not implemented", name(quota))));
     }
-    // Only the controller gives back: it may have left this object out of its count already.
-    concerned.retain(|_, more| *more > Quantity::ZERO);
-    if concerned.is_empty() {
+    // Only the controller lowers the usage, because its count may already exclude this object.
+    limited.retain(|_, delta| *delta > Quantity::ZERO);
+    if limited.is_empty() {
         return Ok(None);
     }
-    let unknown: Vec<&str> = concerned.keys().filter(|name| !used.contains_key(*name)).map(String::as_str).collect();
+    let unknown: Vec<&str> = limited.keys().filter(|name| !used.contains_key(*name)).map(String::as_str).collect();
     if !unknown.is_empty() {
         return Err(request.forbidden(format!("status unknown for quota: {}, resources: {}", name(quota), unknown.join(","))));
     }
     let mut new_used: Map<String, Value> = quota.pointer("/status/used").and_then(Value::as_object).cloned().unwrap_or_default();
     let mut exceeded = Vec::new();
-    for (name, amount) in &concerned {
+    for (name, amount) in &limited {
         let sum = used.get(name).map_or(*amount, |used| *used + *amount);
         if hard.get(name).is_some_and(|hard| sum > *hard) {
             exceeded.push(name.as_str());
@@ -190,9 +195,14 @@ fn check(request: &Request<'_>, quota: &Value, wanted: &Amounts) -> Result<Optio
         new_used.insert(name.clone(), sum.to_string().into());
     }
     if !exceeded.is_empty() {
-        let told = |of: &Amounts| told(of, &exceeded);
-        let why =
-            format!("exceeded quota: {}, requested: {}, used: {}, limited: {}", name(quota), told(&concerned), told(&used), told(&hard));
+        let format = |of: &Amounts| format_amounts(of, &exceeded);
+        let why = format!(
+            "exceeded quota: {}, requested: {}, used: {}, limited: {}",
+            name(quota),
+            format(&limited),
+            format(&used),
+            format(&hard)
+        );
         return Err(request.forbidden(why));
     }
     let mut charged = quota.clone();
@@ -200,20 +210,20 @@ fn check(request: &Request<'_>, quota: &Value, wanted: &Amounts) -> Result<Optio
     Ok(Some(charged))
 }
 
-/// `cpu=1,memory=1Gi` of the named ones.
-fn told(amounts: &Amounts, names: &[&str]) -> String {
-    let told: Vec<String> = names.iter().map(|name| format!("{name}={}", amounts.get(*name).copied().unwrap_or(Quantity::ZERO))).collect();
-    told.join(",")
+/// Formats the named amounts as `cpu=1,memory=1Gi`.
+fn format_amounts(amounts: &Amounts, names: &[&str]) -> String {
+    let parts: Vec<String> = names.iter().map(|name| format!("{name}={}", amounts.get(*name).copied().unwrap_or(Quantity::ZERO))).collect();
+    parts.join(",")
 }
 
-/// Fails if a container leaves open what the quota limits: it could not be counted. A pod that says what it needs as a whole may.
-fn constraints(request: &Request<'_>, hard: &Amounts) -> Result<(), String> {
+/// Fails if a container does not specify a resource that the quota limits, since it could not be counted. Pod-level resources are exempt.
+fn check_required_resources(request: &Request<'_>, hard: &Amounts) -> Result<(), String> {
     if !request.is("", "pods", "") {
         return Ok(());
     }
-    let required: Vec<&str> = CONSTRAINED.iter().copied().filter(|name| hard.contains_key(*name)).collect();
+    let required: Vec<&str> = REQUIRED_RESOURCES.iter().copied().filter(|name| hard.contains_key(*name)).collect();
     let pod = request.new_object();
-    if required.is_empty() || says_what_it_needs(pod) {
+    if required.is_empty() || has_pod_level_resources(pod) {
         return Ok(());
     }
     let mut missing: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -229,12 +239,12 @@ fn constraints(request: &Request<'_>, hard: &Amounts) -> Result<(), String> {
     if missing.is_empty() {
         return Ok(());
     }
-    let told: Vec<String> = missing.into_iter().map(|(resource, names)| format!("{resource} for: {}", names.join(","))).collect();
-    Err(format!("must specify {}", told.join("; ")))
+    let parts: Vec<String> = missing.into_iter().map(|(resource, names)| format!("{resource} for: {}", names.join(","))).collect();
+    Err(format!("must specify {}", parts.join("; ")))
 }
 
-/// Whether the pod names resources for all its containers together.
-fn says_what_it_needs(pod: &Value) -> bool {
+/// Whether the pod specifies pod-level resources.
+fn has_pod_level_resources(pod: &Value) -> bool {
     let parts = ["/spec/resources/requests", "/spec/resources/limits"];
     parts
         .iter()
@@ -248,9 +258,9 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_quota_is_unsettled_for_who_wants_what_its_status_does_not_name_yet() {
+    fn a_quota_is_pending_for_a_requested_resource_that_its_status_lacks() {
         let quota = json!({"spec": {"hard": {"pods": "9", "services": "9"}}, "status": {"hard": {"pods": "9"}}});
-        let wants = [json!({"pods": "1"}), json!({"secrets": "1"}), json!({"services": "0"}), json!({"services": "1"})];
-        assert_eq!(wants.map(|wanted| is_unsettled(&quota, &amounts(Some(&wanted)))), [false, false, false, true]);
+        let requests = [json!({"pods": "1"}), json!({"secrets": "1"}), json!({"services": "0"}), json!({"services": "1"})];
+        assert_eq!(requests.map(|requested| is_pending(&quota, &amounts(Some(&requested)))), [false, false, false, true]);
     }
 }

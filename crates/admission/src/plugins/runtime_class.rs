@@ -1,4 +1,4 @@
-//! RuntimeClass: a pod that names a runtime class carries its overhead and runs where the runtime is.
+//! The RuntimeClass plugin.
 
 use async_trait::async_trait;
 use serde_json::Value;
@@ -7,18 +7,18 @@ use tricorn_meta::json::{int, list, set, text};
 
 use crate::{Objects, Plugin, Request};
 
-/// See the module.
+/// Adds the overhead, node selector and tolerations of its RuntimeClass to a new pod.
 pub struct RuntimeClass;
 
 fn class_name<'r>(request: &'r Request<'_>) -> &'r str {
     request.new_object().pointer("/spec/runtimeClassName").and_then(Value::as_str).unwrap_or_default()
 }
 
-async fn find(request: &Request<'_>, objects: &dyn Objects) -> Result<std::sync::Arc<Value>, Status> {
+async fn find(request: &Request<'_>, cluster: &dyn Objects) -> Result<std::sync::Arc<Value>, Status> {
     let name = class_name(request);
-    let found = match objects.get("node.k8s.io", "runtimeclasses", "", name).await? {
+    let found = match cluster.get("node.k8s.io", "runtimeclasses", "", name).await? {
         Some(class) => Some(class),
-        None => objects.get_fresh("node.k8s.io", "runtimeclasses", "", name).await?,
+        None => cluster.get_fresh("node.k8s.io", "runtimeclasses", "", name).await?,
     };
     found.ok_or_else(|| request.forbidden(format!("pod rejected: RuntimeClass {name:?} not found")))
 }
@@ -37,8 +37,8 @@ impl Plugin for RuntimeClass {
         request.creates("", "pods") && request.new_object().pointer("/spec/overhead").is_some_and(|o| !o.is_null())
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
-        let class = find(request, objects).await?;
+    async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+        let class = find(request, cluster).await?;
         set_overhead(request, &class)?;
         let Some(scheduling) = class.get("scheduling").filter(|s| !s.is_null()) else { return Ok(()) };
         merge_selector(request, scheduling)?;
@@ -48,12 +48,12 @@ impl Plugin for RuntimeClass {
         Ok(())
     }
 
-    async fn validate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
+    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
         let without = "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
         if class_name(request).is_empty() {
             return Err(request.forbidden(without));
         }
-        let class = find(request, objects).await?;
+        let class = find(request, cluster).await?;
         match class.pointer("/overhead/podFixed") {
             None => Err(request.forbidden(without)),
             Some(fixed) if Some(fixed) != request.new_object().pointer("/spec/overhead") => {
@@ -76,7 +76,7 @@ fn set_overhead(request: &mut Request<'_>, class: &Value) -> Result<(), Status> 
     Ok(())
 }
 
-/// Adds the tolerations of a class. Those of the pod that one of them makes needless go, and the other way round.
+/// Adds a class's tolerations. If one toleration covers another, only the wider one is kept.
 fn merge_tolerations(pod: &mut Value, added: &[Value]) {
     let mut all = list(pod, "spec.tolerations").to_vec();
     for one in added {
@@ -90,7 +90,7 @@ fn merge_tolerations(pod: &mut Value, added: &[Value]) {
     }
 }
 
-/// Whether one toleration lets a pod stay wherever another does, and as long.
+/// Whether `wide` tolerates every taint that `narrow` does, for at least as long.
 fn covers(wide: &Value, narrow: &Value) -> bool {
     let is_any = |toleration| text(toleration, "operator") == "Exists";
     let is_open_or_same = |field| text(wide, field).is_empty() || text(wide, field) == text(narrow, field);
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_tolerations_the_wider_stays() {
+    fn merging_keeps_the_wider_toleration() {
         let equal = json!({"key": "k", "operator": "Equal", "value": "v", "effect": "NoExecute"});
         let any_value = json!({"key": "k", "operator": "Exists"});
         let for_a_while = json!({"key": "k", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5});

@@ -1,25 +1,25 @@
-//! ServiceAccount: every pod runs as an account that exists, and finds its token where clients look for it.
+//! The ServiceAccount plugin.
 
 use async_trait::async_trait;
 use serde_json::{Map, Value, json};
 use tricorn_meta::Status;
 
-use super::node_restriction::names_secrets;
+use super::node_restriction::references_secrets;
 use crate::{Objects, Operation, Plugin, Request};
 
-const DEFAULT: &str = "default";
+const DEFAULT_ACCOUNT: &str = "default";
 const VOLUME_PREFIX: &str = "kube-api-access-";
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-const MIRROR: &str = "kubernetes.io/config.mirror";
+const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 const ENFORCE_SECRETS: &str = "kubernetes.io/enforce-mountable-secrets";
 
-/// Lifetime of a mounted token, in seconds; the few above an hour tell it from a token that somebody asked for.
+/// The lifetime of a projected token. The odd value distinguishes it from an explicitly requested hour.
 const TOKEN_SECONDS: u32 = 3607;
 
-/// Characters of generated names: no vowels and nothing that is easily mistaken.
+/// The characters of generated names: no vowels, and none that are easily confused.
 const NAME_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
-/// See the module.
+/// Ensures that every pod runs as an existing service account, and adds that account's token volume and image pull secrets.
 pub struct ServiceAccount {
     suffix: fn() -> String,
 }
@@ -31,7 +31,7 @@ impl Default for ServiceAccount {
 }
 
 impl ServiceAccount {
-    /// With a source of name suffixes (five characters) of one's own.
+    /// Uses `suffix` to generate the last five characters of the token volume's name.
     pub fn with_suffix(suffix: fn() -> String) -> Self {
         Self { suffix }
     }
@@ -46,11 +46,11 @@ fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
 }
 
 fn is_mirror(pod: &Value) -> bool {
-    pod.pointer("/metadata/annotations").and_then(|a| a.get(MIRROR)).is_some()
+    pod.pointer("/metadata/annotations").and_then(|a| a.get(MIRROR_ANNOTATION)).is_some()
 }
 
-/// Whether a pod that is there gets further containers.
-fn is_debugged(request: &Request<'_>) -> bool {
+/// Whether the request adds ephemeral containers to a pod.
+fn adds_ephemeral_containers(request: &Request<'_>) -> bool {
     request.operation == Operation::Update && request.is("", "pods", "ephemeralcontainers")
 }
 
@@ -65,18 +65,18 @@ impl Plugin for ServiceAccount {
     }
 
     fn validates(&self, request: &Request<'_>) -> bool {
-        request.creates("", "pods") || is_debugged(request)
+        request.creates("", "pods") || adds_ephemeral_containers(request)
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
+    async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
         if is_mirror(request.new_object()) {
             return validate_mirror(request);
         }
         let name = match text(request.new_object(), "/spec/serviceAccountName") {
-            "" => DEFAULT.to_owned(),
+            "" => DEFAULT_ACCOUNT.to_owned(),
             name => name.to_owned(),
         };
-        let account = find(request, objects, &name).await?;
+        let account = find(request, cluster, &name).await?;
         let suffix = self.suffix;
         if let Some(spec) = request.object.as_mut().and_then(|o| o.get_mut("spec")).and_then(Value::as_object_mut) {
             spec.insert("serviceAccountName".into(), name.as_str().into());
@@ -94,27 +94,31 @@ impl Plugin for ServiceAccount {
         Ok(())
     }
 
-    async fn validate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
+    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
         let pod = request.new_object();
-        if is_mirror(pod) && !is_debugged(request) {
+        if is_mirror(pod) && !adds_ephemeral_containers(request) {
             return validate_mirror(request);
         }
         let name = text(pod, "/spec/serviceAccountName").to_owned();
         if name.is_empty() {
             return Err(request.forbidden("no service account specified for pod"));
         }
-        let account = find(request, objects, &name).await?;
+        let account = find(request, cluster, &name).await?;
         let enforced = account.pointer("/metadata/annotations").and_then(|a| a.get(ENFORCE_SECRETS)).and_then(Value::as_str);
-        // What Go reads as true.
-        if matches!(enforced, Some("1" | "t" | "T" | "true" | "True" | "TRUE")) { limit_secrets(request, &account, &name) } else { Ok(()) }
+        // The values that Go's `strconv.ParseBool` reads as true.
+        if matches!(enforced, Some("1" | "t" | "T" | "true" | "True" | "TRUE")) {
+            check_mountable_secrets(request, &account, &name)
+        } else {
+            Ok(())
+        }
     }
 }
 
-/// An account may limit the secrets that its pods use to those that it lists.
-fn limit_secrets(request: &Request<'_>, account: &Value, name: &str) -> Result<(), Status> {
-    if is_debugged(request) {
-        // What else there is in the pod was looked at when it was made.
-        return limit_environment(request, account, name, "ephemeral container", "/spec/ephemeralContainers");
+/// Enforces `kubernetes.io/enforce-mountable-secrets`: the pod may use only the Secrets that its account lists.
+fn check_mountable_secrets(request: &Request<'_>, account: &Value, name: &str) -> Result<(), Status> {
+    if adds_ephemeral_containers(request) {
+        // The rest of the pod was checked when it was created.
+        return check_env_secrets(request, account, name, "ephemeral container", "/spec/ephemeralContainers");
     }
     let pod = request.new_object();
     for volume in list(pod, "/spec/volumes") {
@@ -126,8 +130,8 @@ fn limit_secrets(request: &Request<'_>, account: &Value, name: &str) -> Result<(
             return Err(request.forbidden(why));
         }
     }
-    limit_environment(request, account, name, "init container", "/spec/initContainers")?;
-    limit_environment(request, account, name, "container", "/spec/containers")?;
+    check_env_secrets(request, account, name, "init container", "/spec/initContainers")?;
+    check_env_secrets(request, account, name, "container", "/spec/containers")?;
     for (i, secret) in list(pod, "/spec/imagePullSecrets").iter().enumerate() {
         let secret = text(secret, "/name");
         if !list(account, "/imagePullSecrets").iter().any(|listed| text(listed, "/name") == secret) {
@@ -140,8 +144,8 @@ fn limit_secrets(request: &Request<'_>, account: &Value, name: &str) -> Result<(
     Ok(())
 }
 
-/// The same for the secrets that containers have in their environment.
-fn limit_environment(request: &Request<'_>, account: &Value, name: &str, kind: &str, containers: &str) -> Result<(), Status> {
+/// Checks the Secrets in the `env` and `envFrom` of the containers at the JSON pointer `containers`.
+fn check_env_secrets(request: &Request<'_>, account: &Value, name: &str, kind: &str, containers: &str) -> Result<(), Status> {
     for container in list(request.new_object(), containers) {
         let variables = list(container, "/env").iter();
         let variables = variables.map(|env| (format!("envVar {}", text(env, "/name")), text(env, "/valueFrom/secretKeyRef/name")));
@@ -165,21 +169,21 @@ fn list<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
     value.pointer(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
-async fn find(request: &Request<'_>, objects: &dyn Objects, name: &str) -> Result<std::sync::Arc<Value>, Status> {
+async fn find(request: &Request<'_>, cluster: &dyn Objects, name: &str) -> Result<std::sync::Arc<Value>, Status> {
     let namespace = request.namespace;
-    let refused = |why: String| request.forbidden(format!("error looking up service account {namespace}/{name}: {why}"));
-    let wrong = tricorn_meta::names::path_segment(name);
-    if !wrong.is_empty() {
-        return Err(refused(format!("invalid resource name {name:?}: [{}]", wrong.join(" "))));
+    let lookup_error = |why: String| request.forbidden(format!("error looking up service account {namespace}/{name}: {why}"));
+    let name_errors = tricorn_meta::names::path_segment(name);
+    if !name_errors.is_empty() {
+        return Err(lookup_error(format!("invalid resource name {name:?}: [{}]", name_errors.join(" "))));
     }
-    let found = match objects.get("", "serviceaccounts", namespace, name).await? {
+    let found = match cluster.get("", "serviceaccounts", namespace, name).await? {
         Some(account) => Some(account),
-        None => objects.get_fresh("", "serviceaccounts", namespace, name).await?,
+        None => cluster.get_fresh("", "serviceaccounts", namespace, name).await?,
     };
-    found.ok_or_else(|| refused(format!("serviceaccount {name:?} not found")))
+    found.ok_or_else(|| lookup_error(format!("serviceaccount {name:?} not found")))
 }
 
-/// A mirror pod shows a static pod, which may depend on nothing in the API.
+/// A mirror pod represents a static pod, which must not depend on API objects.
 fn validate_mirror(request: &Request<'_>) -> Result<(), Status> {
     let pod = request.new_object();
     if !text(pod, "/spec/serviceAccountName").is_empty() {
@@ -187,7 +191,7 @@ fn validate_mirror(request: &Request<'_>) -> Result<(), Status> {
     }
     let volumes = || pod.pointer("/spec/volumes").and_then(Value::as_array).into_iter().flatten();
     let sources = || volumes().filter_map(|v| v.pointer("/projected/sources").and_then(Value::as_array)).flatten();
-    if names_secrets(pod) || volumes().any(|v| v.get("secret").is_some()) || sources().any(|s| s.get("secret").is_some()) {
+    if references_secrets(pod) || volumes().any(|v| v.get("secret").is_some()) || sources().any(|s| s.get("secret").is_some()) {
         return Err(request.forbidden("a mirror pod may not reference secrets"));
     }
     if sources().any(|s| s.get("serviceAccountToken").is_some()) {
@@ -201,7 +205,7 @@ fn mount_token(spec: &mut Map<String, Value>, suffix: fn() -> String) {
     let existing = volumes
         .filter(|v| v.get("projected").is_some())
         .map(|v| text(v, "/name"))
-        // A longer one is refused later, and would be copied into every container first.
+        // Validation rejects a longer name later, but it would be copied into every container first.
         .find(|name| name.starts_with(VOLUME_PREFIX) && name.len() <= 63)
         .map(str::to_owned);
     let has_volume = existing.is_some();
@@ -223,7 +227,7 @@ fn mount_token(spec: &mut Map<String, Value>, suffix: fn() -> String) {
     }
 }
 
-/// Mounts the volume into a container, unless something is mounted there already.
+/// Mounts the volume in a container, unless the path is already taken. Returns whether it did.
 fn mount(container: &mut Value, volume: &str) -> bool {
     let Some(container) = container.as_object_mut() else { return false };
     let mounts = container.entry("volumeMounts").or_insert_with(|| json!([]));

@@ -1,4 +1,4 @@
-//! StorageObjectInUseProtection: claims and volumes are not taken away from under those who use them.
+//! The StorageObjectInUseProtection plugin.
 
 use async_trait::async_trait;
 use serde_json::{Value, json};
@@ -6,7 +6,7 @@ use tricorn_meta::Status;
 
 use crate::{Objects, Operation, Plugin, Request};
 
-/// See the module.
+/// Adds a finalizer to new claims, volumes and VolumeAttributesClasses, so that they are not removed while in use.
 pub struct StorageObjectInUseProtection;
 
 fn finalizer(request: &Request<'_>) -> Option<&'static str> {
@@ -31,7 +31,7 @@ impl Plugin for StorageObjectInUseProtection {
         finalizer(request).is_some()
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, _objects: &dyn Objects) -> Result<(), Status> {
+    async fn mutate(&self, request: &mut Request<'_>, _cluster: &dyn Objects) -> Result<(), Status> {
         let Some(finalizer) = finalizer(request) else { return Ok(()) };
         let Some(metadata) = request.object.as_mut().and_then(|o| tricorn_meta::json::ensure_object(o, "metadata")) else { return Ok(()) };
         let finalizers = metadata.entry("finalizers").or_insert_with(|| json!([]));

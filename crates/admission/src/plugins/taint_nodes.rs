@@ -1,4 +1,4 @@
-//! TaintNodesByCondition: a new node takes no pods before it has said that it is ready.
+//! The TaintNodesByCondition plugin.
 
 use async_trait::async_trait;
 use serde_json::json;
@@ -6,7 +6,7 @@ use tricorn_meta::Status;
 
 use crate::{Objects, Plugin, Request};
 
-/// See the module.
+/// Adds the `not-ready` taint to new nodes, so that no pod is scheduled to a node before it reports ready.
 pub struct TaintNodesByCondition;
 
 #[async_trait]
@@ -19,7 +19,7 @@ impl Plugin for TaintNodesByCondition {
         request.creates("", "nodes")
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, _objects: &dyn Objects) -> Result<(), Status> {
+    async fn mutate(&self, request: &mut Request<'_>, _cluster: &dyn Objects) -> Result<(), Status> {
         let Some(node) = request.object.as_mut() else { return Ok(()) };
         let spec = tricorn_meta::json::ensure_object(node, "spec");
         let Some(spec) = spec else { return Ok(()) };

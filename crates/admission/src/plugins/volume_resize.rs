@@ -1,4 +1,4 @@
-//! PersistentVolumeClaimResize: only a bound claim whose class allows it may ask for more.
+//! The PersistentVolumeClaimResize plugin.
 
 use async_trait::async_trait;
 use serde_json::Value;
@@ -6,9 +6,9 @@ use tricorn_meta::{Quantity, Status};
 
 use crate::{Objects, Operation, Plugin, Request};
 
-const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
+const LEGACY_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
-/// See the module.
+/// Allows a claim to grow only if it is bound and its StorageClass allows volume expansion.
 pub struct PersistentVolumeClaimResize;
 
 fn size(claim: &Value) -> Option<Quantity> {
@@ -25,8 +25,8 @@ impl Plugin for PersistentVolumeClaimResize {
         request.operation == Operation::Update && request.is("", "persistentvolumeclaims", "")
     }
 
-    async fn validate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
-        let (old, new) = (request.stored(), request.new_object());
+    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+        let (old, new) = (request.old_object(), request.new_object());
         match (size(old), size(new)) {
             (Some(old), Some(new)) if new > old => {}
             _ => return Ok(()),
@@ -34,9 +34,9 @@ impl Plugin for PersistentVolumeClaimResize {
         if old.pointer("/status/phase").and_then(Value::as_str) != Some("Bound") {
             return Err(request.forbidden("Only bound persistent volume claims can be expanded"));
         }
-        let annotated = new.pointer("/metadata/annotations").and_then(|a| a.get(OLD_CLASS));
+        let annotated = new.pointer("/metadata/annotations").and_then(|a| a.get(LEGACY_CLASS_ANNOTATION));
         let class = annotated.or_else(|| new.pointer("/spec/storageClassName")).and_then(Value::as_str).unwrap_or_default();
-        let class = if class.is_empty() { None } else { objects.get("storage.k8s.io", "storageclasses", "", class).await? };
+        let class = if class.is_empty() { None } else { cluster.get("storage.k8s.io", "storageclasses", "", class).await? };
         if class.and_then(|c| c.get("allowVolumeExpansion").and_then(Value::as_bool)) != Some(true) {
             let why = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize";
             return Err(request.forbidden(why));

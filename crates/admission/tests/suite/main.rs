@@ -1,6 +1,6 @@
-//! What admission changes and refuses.
+//! Tests of the default admission chain against an in-memory cluster.
 #![allow(clippy::unwrap_used)]
 
 mod chain;
-mod robust;
-mod world;
+mod fake_cluster;
+mod robustness;

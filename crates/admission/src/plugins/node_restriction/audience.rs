@@ -1,4 +1,4 @@
-//! For whom a kubelet may ask tokens: for those whom its pods name.
+//! Restricts the audiences of the service account tokens that a kubelet requests to those that the pod's volumes need.
 
 use std::sync::Arc;
 
@@ -10,11 +10,11 @@ use tricorn_meta::json::{list, text};
 
 use crate::{Objects, Request};
 
-/// Who holds it on an audience, as if that were a resource, may ask for its tokens all the same.
-const VERB: &str = "request-serviceaccounts-token-audience";
+/// A node that has this verb on an audience, written as a resource, may request tokens for it regardless of the pod.
+const REQUEST_AUDIENCE_VERB: &str = "request-serviceaccounts-token-audience";
 
-/// Volumes that are older than CSI, and who drives them now.
-const OLD_VOLUMES: [(&str, &str); 7] = [
+/// The in-tree volume types and the CSI drivers that they are migrated to.
+const IN_TREE_DRIVERS: [(&str, &str); 7] = [
     ("awsElasticBlockStore", "ebs.csi.aws.com"),
     ("azureDisk", "disk.csi.azure.com"),
     ("azureFile", "file.csi.azure.com"),
@@ -24,27 +24,32 @@ const OLD_VOLUMES: [(&str, &str); 7] = [
     ("vsphereVolume", "csi.vsphere.vmware.com"),
 ];
 
-/// Refuses a token for somebody whom the pod that it is bound to does not name.
-pub(super) async fn check(request: &Request<'_>, objects: &dyn Objects, pod: &Value) -> Result<(), Status> {
+/// Rejects the TokenRequest unless a volume of `pod` needs its audience or the node is authorized for that audience.
+pub(super) async fn check(request: &Request<'_>, cluster: &dyn Objects, pod: &Value) -> Result<(), Status> {
     let audience = match list(request.new_object(), "spec.audiences") {
-        // It is for the API itself.
+        // The API server's own audience.
         [] => "",
         [one] => one.as_str().unwrap_or_default(),
         _ => return Err(request.forbidden("node may only request 0 or 1 audiences")),
     };
-    let mut unknown = Vec::new();
+    let mut lookup_errors = Vec::new();
     for volume in list(pod, "spec.volumes") {
-        match is_for(objects, pod, volume, audience).await {
+        match needs_audience(cluster, pod, volume, audience).await {
             Ok(true) => return Ok(()),
             Ok(false) => {}
-            Err(refusal) => unknown.push(refusal.message().to_owned()),
+            Err(rejection) => lookup_errors.push(rejection.message().to_owned()),
         }
     }
-    let why = match unknown.as_slice() {
+    let why = match lookup_errors.as_slice() {
         [] => {
             let (namespace, name) = (request.namespace, request.name);
-            let asked = Attributes { namespace, name, api_version: "v1", ..Attributes::resource(request.user, VERB, "", audience) };
-            if objects.authorize(&asked).allowed() {
+            let attributes = Attributes {
+                namespace,
+                name,
+                api_version: "v1",
+                ..Attributes::resource(request.user, REQUEST_AUDIENCE_VERB, "", audience)
+            };
+            if cluster.authorize(&attributes).allowed() {
                 return Ok(());
             }
             format!("{} is not authorized to request tokens for audience {audience:?}", request.user.name)
@@ -54,8 +59,8 @@ pub(super) async fn check(request: &Request<'_>, objects: &dyn Objects, pod: &Va
     Err(request.forbidden(why))
 }
 
-/// Whether a volume has a token for the audience, or a driver who wants one.
-async fn is_for(objects: &dyn Objects, pod: &Value, volume: &Value, audience: &str) -> Result<bool, Status> {
+/// Whether a volume projects a token for the audience, or has a CSI driver that requests one.
+async fn needs_audience(cluster: &dyn Objects, pod: &Value, volume: &Value, audience: &str) -> Result<bool, Status> {
     let mut tokens = list(volume, "projected.sources").iter().filter_map(|source| source.get("serviceAccountToken"));
     if tokens.any(|token| text(token, "audience") == audience) {
         return Ok(true);
@@ -67,28 +72,29 @@ async fn is_for(objects: &dyn Objects, pod: &Value, volume: &Value, audience: &s
     let driver = if claim.is_empty() {
         driver(volume).to_owned()
     } else {
-        let claim = find(objects, "", "persistentvolumeclaims", text(pod, "metadata.namespace"), &claim).await?;
-        let bound = find(objects, "", "persistentvolumes", "", text(&claim, "spec.volumeName")).await?;
+        let claim = find(cluster, "", "persistentvolumeclaims", text(pod, "metadata.namespace"), &claim).await?;
+        let bound = find(cluster, "", "persistentvolumes", "", text(&claim, "spec.volumeName")).await?;
         driver(bound.get("spec").unwrap_or(&Value::Null)).to_owned()
     };
     if driver.is_empty() {
         return Ok(false);
     }
-    let driver = find(objects, "storage.k8s.io", "csidrivers", "", &driver).await?;
+    let driver = find(cluster, "storage.k8s.io", "csidrivers", "", &driver).await?;
     Ok(list(&driver, "spec.tokenRequests").iter().any(|wanted| text(wanted, "audience") == audience))
 }
 
-/// The name of the CSI driver of what a pod or a PersistentVolume describes; empty if there is none.
+/// The CSI driver of a pod volume or a PersistentVolume spec; empty if there is none.
 fn driver(source: &Value) -> &str {
-    let old = || OLD_VOLUMES.iter().find(|(field, _)| source.get(*field).is_some_and(Value::is_object)).map_or("", |(_, driver)| *driver);
+    let in_tree =
+        || IN_TREE_DRIVERS.iter().find(|(field, _)| source.get(*field).is_some_and(Value::is_object)).map_or("", |(_, driver)| *driver);
     match text(source, "csi.driver") {
-        "" => old(),
+        "" => in_tree(),
         name => name,
     }
 }
 
-async fn find(objects: &dyn Objects, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Arc<Value>, Status> {
-    let found = objects.get(group, resource, namespace, name).await?;
-    // Upstream's caches name the kind in the singular.
+async fn find(cluster: &dyn Objects, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Arc<Value>, Status> {
+    let found = cluster.get(group, resource, namespace, name).await?;
+    // Kubernetes' listers use the singular in this error.
     found.ok_or_else(|| Status::not_found(group, resource.trim_end_matches('s'), name))
 }

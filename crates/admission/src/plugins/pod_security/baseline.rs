@@ -1,12 +1,12 @@
-//! The baseline level: known ways out of a container are closed.
+//! The baseline level of the Pod Security Standards, which prevents known privilege escalations.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::check::{Pod, Rule, Violation, containers, name, plural, quoted, security, several, violation};
+use super::check::{Pod, Rule, Violation, containers, name, noun_with_names, plural, quoted, security, violation};
 
-const CAPABILITIES: &[&str] = &[
+const ALLOWED_CAPABILITIES: &[&str] = &[
     "AUDIT_WRITE",
     "CHOWN",
     "DAC_OVERRIDE",
@@ -22,8 +22,8 @@ const CAPABILITIES: &[&str] = &[
     "SYS_CHROOT",
 ];
 
-/// With the release from which each is allowed.
-const SYSCTLS: &[(&str, u32)] = &[
+/// The allowed sysctls, each with the first Kubernetes minor version that allows it.
+const ALLOWED_SYSCTLS: &[(&str, u32)] = &[
     ("kernel.shm_rmid_forced", 0),
     ("net.ipv4.ip_local_port_range", 0),
     ("net.ipv4.ip_local_reserved_ports", 27),
@@ -38,11 +38,11 @@ const SYSCTLS: &[(&str, u32)] = &[
     ("net.ipv4.tcp_wmem", 32),
 ];
 
-/// The same.
-const SELINUX_TYPES: &[(&str, u32)] =
+/// The allowed SELinux types, each with the first Kubernetes minor version that allows it.
+const ALLOWED_SELINUX_TYPES: &[(&str, u32)] =
     &[("", 0), ("container_engine_t", 31), ("container_init_t", 0), ("container_kvm_t", 0), ("container_t", 0)];
 
-/// In the order in which they are told. A rule of which the restricted level has a stricter form would only repeat that.
+/// Returns the violations in the order in which they are reported. A rule is skipped if the restricted level applies a stricter form of it.
 pub(super) fn check(pod: &Pod<'_>) -> impl Iterator<Item = Violation> {
     let policy = pod.policy;
     let rules: [(Rule, bool); 13] = [
@@ -60,10 +60,10 @@ pub(super) fn check(pod: &Pod<'_>) -> impl Iterator<Item = Violation> {
         (sysctls, true),
         (windows_host, true),
     ];
-    rules.into_iter().filter(|(_, holds)| *holds).filter_map(move |(rule, _)| rule(pod))
+    rules.into_iter().filter(|(_, applies)| *applies).filter_map(move |(rule, _)| rule(pod))
 }
 
-fn is_among(allowed: &[(&str, u32)], pod: &Pod<'_>, name: &str) -> bool {
+fn is_allowed(allowed: &[(&str, u32)], pod: &Pod<'_>, name: &str) -> bool {
     allowed.iter().any(|(known, release)| *known == name && pod.policy.since(*release))
 }
 
@@ -71,10 +71,10 @@ fn is_unconfined(profile: &Value) -> bool {
     profile["type"] == "Unconfined"
 }
 
-/// `key="value"` of the annotations that are `about` a profile and name neither a `usual` nor a local one, in order.
-fn bad_annotations(pod: &Pod<'_>, about: impl Fn(&str) -> bool, usual: &[&str]) -> Vec<String> {
-    let fine = |profile: &str| usual.contains(&profile) || profile.starts_with("localhost/");
-    let bad = pod.annotations.into_iter().flatten().filter(|(key, value)| about(key) && !value.as_str().is_some_and(fine));
+/// Returns, sorted and as `key="value"`, the annotations whose key `is_profile_key` and whose profile is neither `allowed` nor `localhost/...`.
+fn bad_annotations(pod: &Pod<'_>, is_profile_key: impl Fn(&str) -> bool, allowed: &[&str]) -> Vec<String> {
+    let is_valid = |profile: &str| allowed.contains(&profile) || profile.starts_with("localhost/");
+    let bad = pod.annotations.into_iter().flatten().filter(|(key, value)| is_profile_key(key) && !value.as_str().is_some_and(is_valid));
     bad.map(|(key, value)| format!("{key}={value}")).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
@@ -83,21 +83,22 @@ fn is_true(value: Option<&Value>) -> bool {
 }
 
 fn app_armor(pod: &Pod<'_>) -> Option<Violation> {
-    let notes = bad_annotations(pod, |key| key.starts_with("container.apparmor.security.beta.kubernetes.io/"), &["", "runtime/default"]);
-    let (mut who, profiles) = pod.setters("appArmorProfile", is_unconfined);
-    who.extend((!notes.is_empty()).then(|| plural("annotation", notes.len())));
-    let what: Vec<&str> = profiles.first().map(|_| "Unconfined").into_iter().chain(notes.iter().map(String::as_str)).collect();
-    if who.is_empty() {
+    let annotations =
+        bad_annotations(pod, |key| key.starts_with("container.apparmor.security.beta.kubernetes.io/"), &["", "runtime/default"]);
+    let (mut offenders, profiles) = pod.setters("appArmorProfile", is_unconfined);
+    offenders.extend((!annotations.is_empty()).then(|| plural("annotation", annotations.len())));
+    let what: Vec<&str> = profiles.first().map(|_| "Unconfined").into_iter().chain(annotations.iter().map(String::as_str)).collect();
+    if offenders.is_empty() {
         return None;
     }
-    let detail = format!("{} must not set AppArmor profile type to {}", who.join(" and "), quoted(&what));
+    let detail = format!("{} must not set AppArmor profile type to {}", offenders.join(" and "), quoted(&what));
     violation(plural("forbidden AppArmor profile", what.len()), detail)
 }
 
 fn capabilities(pod: &Pod<'_>) -> Option<Violation> {
     fn added(container: &Value) -> impl Iterator<Item = &str> {
         let added = security(container, "/capabilities/add").and_then(Value::as_array);
-        added.into_iter().flatten().filter_map(Value::as_str).filter(|c| !CAPABILITIES.contains(c))
+        added.into_iter().flatten().filter_map(Value::as_str).filter(|c| !ALLOWED_CAPABILITIES.contains(c))
     }
     let bad = pod.bad_containers(|c| added(c).next().is_some());
     let mut what: Vec<&str> = pod.containers().flat_map(added).collect();
@@ -118,7 +119,7 @@ fn host_namespaces(pod: &Pod<'_>) -> Option<Violation> {
 
 fn host_paths(pod: &Pod<'_>) -> Option<Violation> {
     let bad: Vec<&str> = pod.volumes().filter(|v| v.get("hostPath").is_some_and(|p| !p.is_null())).map(name).collect();
-    if bad.is_empty() { None } else { violation("hostPath volumes", several("volume", &bad)) }
+    if bad.is_empty() { None } else { violation("hostPath volumes", noun_with_names("volume", &bad)) }
 }
 
 fn host_ports(pod: &Pod<'_>) -> Option<Violation> {
@@ -138,10 +139,10 @@ fn host_ports(pod: &Pod<'_>) -> Option<Violation> {
 }
 
 fn host_probes(pod: &Pod<'_>) -> Option<Violation> {
-    // Loopback too: it is the node's, from where the kubelet dials.
+    // Loopback is forbidden too, because the kubelet connects from the node's network namespace.
     fn hosts(container: &Value) -> impl Iterator<Item = &str> {
-        let places = ["/livenessProbe", "/readinessProbe", "/startupProbe", "/lifecycle/postStart", "/lifecycle/preStop"];
-        let actions = places.into_iter().flat_map(|place| ["httpGet", "tcpSocket"].map(|action| format!("{place}/{action}/host")));
+        let handlers = ["/livenessProbe", "/readinessProbe", "/startupProbe", "/lifecycle/postStart", "/lifecycle/preStop"];
+        let actions = handlers.into_iter().flat_map(|handler| ["httpGet", "tcpSocket"].map(|action| format!("{handler}/{action}/host")));
         actions.filter_map(|action| container.pointer(&action)?.as_str()).filter(|host| !host.is_empty())
     }
     let bad = pod.bad_containers(|c| hosts(c).next().is_some());
@@ -151,7 +152,12 @@ fn host_probes(pod: &Pod<'_>) -> Option<Violation> {
     let used: Vec<&str> = pod.containers().flat_map(hosts).collect::<BTreeSet<_>>().into_iter().collect();
     violation(
         "probe or lifecycle host",
-        format!("{} {} {}", containers(&bad), if bad.len() == 1 { "uses" } else { "use" }, several("probe or lifecycle host", &used)),
+        format!(
+            "{} {} {}",
+            containers(&bad),
+            if bad.len() == 1 { "uses" } else { "use" },
+            noun_with_names("probe or lifecycle host", &used)
+        ),
     )
 }
 
@@ -180,25 +186,26 @@ fn selinux(pod: &Pod<'_>) -> Option<Violation> {
     fn text<'a>(options: &'a Value, field: &str) -> &'a str {
         options[field].as_str().unwrap_or_default()
     }
-    let is_unknown = |kind: &&str| !is_among(SELINUX_TYPES, pod, kind);
+    let is_unknown = |kind: &&str| !is_allowed(ALLOWED_SELINUX_TYPES, pod, kind);
     let sets = |options: &Value, field: &str| !text(options, field).is_empty();
-    let (who, bad) = pod.setters("seLinuxOptions", |it| is_unknown(&text(it, "type")) || sets(it, "user") || sets(it, "role"));
-    if who.is_empty() {
+    let (offenders, bad) = pod.setters("seLinuxOptions", |it| is_unknown(&text(it, "type")) || sets(it, "user") || sets(it, "role"));
+    if offenders.is_empty() {
         return None;
     }
     let kinds: Vec<&str> =
         bad.iter().map(|options| text(options, "type")).filter(is_unknown).collect::<BTreeSet<_>>().into_iter().collect();
     let set = ["user", "role"].into_iter().filter(|field| bad.iter().any(|options| sets(options, field)));
-    let what = (!kinds.is_empty()).then(|| several("type", &kinds)).into_iter().chain(set.map(|field| format!("{field} may not be set")));
+    let what =
+        (!kinds.is_empty()).then(|| noun_with_names("type", &kinds)).into_iter().chain(set.map(|field| format!("{field} may not be set")));
     let what = what.collect::<Vec<_>>().join("; ");
-    violation("seLinuxOptions", format!("{} set forbidden securityContext.seLinuxOptions: {what}", who.join(" and ")))
+    violation("seLinuxOptions", format!("{} set forbidden securityContext.seLinuxOptions: {what}", offenders.join(" and ")))
 }
 
 fn seccomp_annotations(pod: &Pod<'_>) -> Option<Violation> {
     let names: BTreeSet<&str> = pod.containers().map(name).collect();
     let of_container = |key: &str| key.strip_prefix("container.seccomp.security.alpha.kubernetes.io/").is_some_and(|it| names.contains(it));
-    let about = |key: &str| key == "seccomp.security.alpha.kubernetes.io/pod" || of_container(key);
-    let bad = bad_annotations(pod, about, &["runtime/default", "docker/default"]);
+    let is_profile_key = |key: &str| key == "seccomp.security.alpha.kubernetes.io/pod" || of_container(key);
+    let bad = bad_annotations(pod, is_profile_key, &["runtime/default", "docker/default"]);
     if bad.is_empty() {
         None
     } else {
@@ -207,23 +214,23 @@ fn seccomp_annotations(pod: &Pod<'_>) -> Option<Violation> {
 }
 
 pub(super) fn seccomp(pod: &Pod<'_>) -> Option<Violation> {
-    let (who, _) = pod.setters("seccompProfile", is_unconfined);
-    if who.is_empty() {
+    let (offenders, _) = pod.setters("seccompProfile", is_unconfined);
+    if offenders.is_empty() {
         return None;
     }
-    violation("seccompProfile", format!("{} must not set securityContext.seccompProfile.type to \"Unconfined\"", who.join(" and ")))
+    violation("seccompProfile", format!("{} must not set securityContext.seccompProfile.type to \"Unconfined\"", offenders.join(" and ")))
 }
 
 fn sysctls(pod: &Pod<'_>) -> Option<Violation> {
     let set = pod.security("sysctls").and_then(Value::as_array).into_iter().flatten();
-    let bad: Vec<&str> = set.map(name).filter(|name| !is_among(SYSCTLS, pod, name)).collect();
+    let bad: Vec<&str> = set.map(name).filter(|name| !is_allowed(ALLOWED_SYSCTLS, pod, name)).collect();
     if bad.is_empty() { None } else { violation("forbidden sysctls", bad.join(", ")) }
 }
 
 fn windows_host(pod: &Pod<'_>) -> Option<Violation> {
-    let (who, _) = pod.setters("windowsOptions", |options| is_true(options.get("hostProcess")));
-    if who.is_empty() {
+    let (offenders, _) = pod.setters("windowsOptions", |options| is_true(options.get("hostProcess")));
+    if offenders.is_empty() {
         return None;
     }
-    violation("hostProcess", format!("{} must not set securityContext.windowsOptions.hostProcess=true", who.join(" and ")))
+    violation("hostProcess", format!("{} must not set securityContext.windowsOptions.hostProcess=true", offenders.join(" and ")))
 }

@@ -1,20 +1,20 @@
-//! What the rules look at, and how violations are told.
+//! Helpers for the rules of both levels: access to a pod's fields, and the formatting of violations.
 
 use serde_json::{Map, Value};
 
 use super::policy::Policy;
 
-/// One rule that a pod breaks.
+/// A rule that a pod violates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Violation {
-    /// Short name, as it is told.
+    /// The short name of the violation.
     pub(super) reason: String,
-    /// What exactly.
+    /// The offending fields and values.
     pub(super) detail: String,
 }
 
 impl Violation {
-    pub(super) fn told(&self) -> String {
+    pub(super) fn message(&self) -> String {
         if self.detail.is_empty() { self.reason.clone() } else { format!("{} ({})", self.reason, self.detail) }
     }
 }
@@ -23,10 +23,10 @@ pub(super) fn violation(reason: impl Into<String>, detail: impl Into<String>) ->
     Some(Violation { reason: reason.into(), detail: detail.into() })
 }
 
-/// What a pod does against a rule, if anything.
+/// Checks a pod against one rule.
 pub(super) type Rule = fn(&Pod<'_>) -> Option<Violation>;
 
-/// A pod or a pod template, and what it is held to.
+/// A pod or pod template, and the policy that it is checked against.
 pub(super) struct Pod<'a> {
     pub(super) policy: Policy,
     pub(super) spec: &'a Map<String, Value>,
@@ -54,7 +54,8 @@ impl<'a> Pod<'a> {
         self.containers().filter(|c| bad(c)).map(name).collect()
     }
 
-    /// Who has a `bad` value in a field that pod and containers both have in their security contexts, and those values.
+    /// Finds `bad` values of a field that exists in the security contexts of both the pod and its containers. Returns who sets them, as `pod` and
+    /// `container "a"`, and the values.
     pub(super) fn setters(&self, field: &str, bad: impl Fn(&Value) -> bool) -> (Vec<String>, Vec<&'a Value>) {
         let path = format!("/{field}");
         let of_pod = self.security(field).filter(|value| bad(value));
@@ -73,7 +74,7 @@ impl<'a> Pod<'a> {
     }
 }
 
-/// All containers of a pod's spec, of all three lists.
+/// The init, regular and ephemeral containers of a pod spec.
 pub(super) fn containers_of(spec: &Map<String, Value>) -> impl Iterator<Item = &Value> {
     ["initContainers", "containers", "ephemeralContainers"].into_iter().filter_map(|list| spec.get(list)?.as_array()).flatten()
 }
@@ -89,15 +90,15 @@ pub(super) fn security<'a>(container: &'a Value, path: &str) -> Option<&'a Value
 
 /// `container "a"` or `containers "a", "b"`.
 pub(super) fn containers(names: &[&str]) -> String {
-    several("container", names)
+    noun_with_names("container", names)
 }
 
-/// The noun with its quoted names, in plural where there are several.
-pub(super) fn several(noun: &str, names: &[&str]) -> String {
+/// The noun followed by the quoted names, such as `volumes "a", "b"`.
+pub(super) fn noun_with_names(noun: &str, names: &[&str]) -> String {
     format!("{} {}", plural(noun, names.len()), quoted(names))
 }
 
-/// The noun for so many.
+/// The noun in singular or plural, depending on `count`.
 pub(super) fn plural(noun: &str, count: usize) -> String {
     format!("{noun}{}", if count == 1 { "" } else { "s" })
 }

@@ -1,4 +1,4 @@
-//! What the labels of a namespace ask for: a level of the Pod Security Standards, as a release of Kubernetes had it.
+//! The policy that a namespace's labels select: a level of the Pod Security Standards, as defined in one Kubernetes version.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 pub(super) const LABEL_PREFIX: &str = "pod-security.kubernetes.io/";
 
-/// How much a namespace allows.
+/// A level of the Pod Security Standards, from the most to the least permissive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Level {
     Privileged,
@@ -15,7 +15,7 @@ pub(super) enum Level {
 }
 
 impl Level {
-    /// A level that cannot be read is the strictest: a typing error must not open a namespace.
+    /// An unknown level counts as the strictest, so that a typo does not leave a namespace unprotected.
     pub(super) fn parse(text: &str) -> Level {
         match text {
             "privileged" => Level::Privileged,
@@ -25,7 +25,7 @@ impl Level {
     }
 }
 
-/// A level, and the `x` of the release `v1.x` whose rules hold; none for the latest.
+/// A level, and the `x` of the version `v1.x` whose rules apply. `None` means `latest`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Policy {
     pub(super) level: Level,
@@ -42,12 +42,12 @@ fn label<'a>(namespace: &'a Value, name: &str) -> Option<&'a str> {
 }
 
 impl Policy {
-    /// What pods are refused by.
+    /// The policy whose violations are rejected.
     pub(super) fn enforced(namespace: &Value) -> Self {
         Self::of(namespace, "enforce", "enforce-version")
     }
 
-    /// What the audit log is told of.
+    /// The policy whose violations are recorded in the audit log.
     pub(super) fn audited(namespace: &Value) -> Self {
         Self::of(namespace, "audit", "audit-version")
     }
@@ -56,19 +56,19 @@ impl Policy {
         Self { level: label(namespace, level).map_or(Level::Privileged, Level::parse), minor: label(namespace, version).and_then(minor) }
     }
 
-    /// What their makers are warned by: unless that is said, the same, so that one who makes a Deployment learns why it will have no pods.
+    /// The policy whose violations cause warnings. It defaults to the enforced one, so that the author of a Deployment learns why it gets no pods.
     pub(super) fn warned(namespace: &Value) -> Self {
-        let usual =
+        let fallback =
             label(namespace, "warn").map_or_else(|| Self::enforced(namespace), |level| Self { level: Level::parse(level), minor: None });
-        Self { minor: label(namespace, "warn-version").map_or(usual.minor, minor), ..usual }
+        Self { minor: label(namespace, "warn-version").map_or(fallback.minor, minor), ..fallback }
     }
 
-    /// Whether what came with a release holds.
+    /// Whether a rule that was added in version `v1.{release}` applies.
     pub(super) fn since(self, release: u32) -> bool {
         self.minor.is_none_or(|minor| minor >= release)
     }
 
-    /// The same of the restricted level.
+    /// Like [`Policy::since`], for a rule of the restricted level.
     pub(super) fn restricts_since(self, release: u32) -> bool {
         self.level == Level::Restricted && self.since(release)
     }

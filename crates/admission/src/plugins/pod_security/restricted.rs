@@ -1,15 +1,17 @@
-//! The restricted level: what hardened pods look like.
+//! The restricted level of the Pod Security Standards, which requires hardened pods.
 
 use serde_json::Value;
 
 use super::baseline;
-use super::check::{Pod, Rule, Violation, containers, name, quoted, security, several, violation};
+use super::check::{Pod, Rule, Violation, containers, name, noun_with_names, quoted, security, violation};
 
 const VOLUME_KINDS: &[&str] =
     &["configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "image", "persistentVolumeClaim", "projected", "secret"];
 
-/// In the order in which they are told. From 1.35 on upstream lets a pod with `hostUsers: false` run as root and unmask /proc. Here it may not:
-/// the kubelet gives it no user namespace.
+/// Returns the violations in the order in which they are reported.
+///
+/// Since 1.35, Kubernetes lets a pod with `hostUsers: false` run as root and unmask /proc. Tricorn does not, because its kubelet creates no user
+/// namespaces.
 pub(super) fn check(pod: &Pod<'_>) -> impl Iterator<Item = Violation> {
     let as_linux = !(pod.is_windows() && pod.policy.since(25));
     let rules: [(Rule, u32, bool); 6] = [
@@ -20,7 +22,10 @@ pub(super) fn check(pod: &Pod<'_>) -> impl Iterator<Item = Violation> {
         (run_as_user, 23, true),
         (seccomp, 19, as_linux),
     ];
-    rules.into_iter().filter(|(_, release, holds)| *holds && pod.policy.restricts_since(*release)).filter_map(move |(rule, ..)| rule(pod))
+    rules
+        .into_iter()
+        .filter(|(_, release, applies)| *applies && pod.policy.restricts_since(*release))
+        .filter_map(move |(rule, ..)| rule(pod))
 }
 
 fn allow_privilege_escalation(pod: &Pod<'_>) -> Option<Violation> {
@@ -69,35 +74,41 @@ fn restricted_volumes(pod: &Pod<'_>) -> Option<Violation> {
     kinds.dedup();
     let kinds: Vec<&str> = kinds.iter().map(String::as_str).collect();
     let verb = if bad.len() == 1 { "uses" } else { "use" };
-    violation("restricted volume types", format!("{} {verb} restricted volume {}", several("volume", &bad), several("type", &kinds)))
+    violation(
+        "restricted volume types",
+        format!("{} {verb} restricted volume {}", noun_with_names("volume", &bad), noun_with_names("type", &kinds)),
+    )
 }
 
-/// Who leaves a field of the security context unsaid that the pod does not say for them, told as those who have to.
-fn silent(pod: &Pod<'_>, field: &str) -> Option<String> {
+/// Returns `pod or container "a"` for the containers that leave a security context field unset, unless the pod sets it.
+fn missing_in(pod: &Pod<'_>, field: &str) -> Option<String> {
     let path = format!("/{field}");
     let names = pod.bad_containers(|c| security(c, &path).is_none());
     (pod.security(field).is_none() && !names.is_empty()).then(|| format!("pod or {}", containers(&names)))
 }
 
 fn run_as_non_root(pod: &Pod<'_>) -> Option<Violation> {
-    let (who, _) = pod.setters("runAsNonRoot", |value| value.as_bool() != Some(true));
-    let detail = if who.is_empty() {
-        format!("{} must set securityContext.runAsNonRoot=true", silent(pod, "runAsNonRoot")?)
+    let (offenders, _) = pod.setters("runAsNonRoot", |value| value.as_bool() != Some(true));
+    let detail = if offenders.is_empty() {
+        format!("{} must set securityContext.runAsNonRoot=true", missing_in(pod, "runAsNonRoot")?)
     } else {
-        format!("{} must not set securityContext.runAsNonRoot=false", who.join(" and "))
+        format!("{} must not set securityContext.runAsNonRoot=false", offenders.join(" and "))
     };
     violation("runAsNonRoot != true", detail)
 }
 
 fn run_as_user(pod: &Pod<'_>) -> Option<Violation> {
-    let (who, _) = pod.setters("runAsUser", |user| user.as_i64() == Some(0));
-    if who.is_empty() { None } else { violation("runAsUser=0", format!("{} must not set runAsUser=0", who.join(" and "))) }
+    let (offenders, _) = pod.setters("runAsUser", |user| user.as_i64() == Some(0));
+    if offenders.is_empty() { None } else { violation("runAsUser=0", format!("{} must not set runAsUser=0", offenders.join(" and "))) }
 }
 
-/// Validation leaves no other type of profile than these two and `Unconfined`.
+/// Schema validation allows no profile types other than `RuntimeDefault`, `Localhost` and `Unconfined`.
 fn seccomp(pod: &Pod<'_>) -> Option<Violation> {
     baseline::seccomp(pod).or_else(|| {
-        let who = silent(pod, "seccompProfile")?;
-        violation("seccompProfile", format!("{who} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\""))
+        let offenders = missing_in(pod, "seccompProfile")?;
+        violation(
+            "seccompProfile",
+            format!("{offenders} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\""),
+        )
     })
 }

@@ -2,17 +2,17 @@
 use super::*;
 use serde_json::json;
 
-fn told(spec: Value, level: Level) -> Option<String> {
-    violations(&json!({"spec": spec}), "", Policy { level, minor: None })
+fn message(spec: Value, level: Level) -> Option<String> {
+    describe_violations(&json!({"spec": spec}), "", Policy { level, minor: None })
 }
 
 #[test]
 fn a_plain_pod_is_baseline_but_not_restricted() {
     let spec = json!({"containers": [{"name": "c", "image": "i"}]});
-    assert_eq!(told(spec.clone(), Level::Privileged), None);
-    assert_eq!(told(spec.clone(), Level::Baseline), None);
+    assert_eq!(message(spec.clone(), Level::Privileged), None);
+    assert_eq!(message(spec.clone(), Level::Baseline), None);
     assert_eq!(
-        told(spec, Level::Restricted).unwrap(),
+        message(spec, Level::Restricted).unwrap(),
         "allowPrivilegeEscalation != false (container \"c\" must set securityContext.allowPrivilegeEscalation=false), \
          unrestricted capabilities (container \"c\" must set securityContext.capabilities.drop=[\"ALL\"]), \
          runAsNonRoot != true (pod or container \"c\" must set securityContext.runAsNonRoot=true), \
@@ -25,11 +25,11 @@ fn a_hardened_pod_is_restricted() {
     let spec = json!({"securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
         "volumes": [{"name": "v", "emptyDir": {}}],
         "containers": [{"name": "c", "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]}}}]});
-    assert_eq!(told(spec, Level::Restricted), None);
+    assert_eq!(message(spec, Level::Restricted), None);
 }
 
 #[test]
-fn every_way_out_is_named() {
+fn baseline_violations_name_the_offending_fields() {
     let container = |context: Value| json!({"containers": [{"name": "c", "securityContext": context}]});
     let cases = [
         (container(json!({"privileged": true})), "privileged (container \"c\" must not set securityContext.privileged=true)"),
@@ -48,18 +48,18 @@ fn every_way_out_is_named() {
         (json!({"securityContext": {"sysctls": [{"name": "kernel.msgmax"}]}}), "forbidden sysctls (kernel.msgmax)"),
     ];
     for (spec, want) in cases {
-        assert_eq!(told(spec, Level::Baseline).as_deref(), Some(want));
+        assert_eq!(message(spec, Level::Baseline).as_deref(), Some(want));
     }
 }
 
 #[test]
-fn an_unreadable_level_is_the_strictest() {
+fn an_unknown_level_is_the_strictest() {
     assert_eq!(Level::parse("basline"), Level::Restricted);
 }
 
 #[test]
-fn to_ask_for_a_user_namespace_allows_no_more() {
+fn host_users_false_does_not_relax_the_rules() {
     let spec = json!({"hostUsers": false, "containers": [{"name": "c", "securityContext": {"runAsUser": 0, "procMount": "Unmasked"}}]});
-    assert!(told(spec.clone(), Level::Baseline).unwrap().starts_with("procMount"));
-    assert!(told(spec, Level::Restricted).unwrap().contains("runAsUser=0"));
+    assert!(message(spec.clone(), Level::Baseline).unwrap().starts_with("procMount"));
+    assert!(message(spec, Level::Restricted).unwrap().contains("runAsUser=0"));
 }

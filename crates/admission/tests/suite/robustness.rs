@@ -1,12 +1,12 @@
-//! Whatever is sent, the chain answers; and what it has admitted it admits again without a change.
+//! The chain never panics on malformed input, and its mutations are idempotent.
 
-use crate::world::{Ask, World, admit, admit_with, pod};
+use crate::fake_cluster::{FakeCluster, TestRequest, admit, admit_with, pod};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use tricorn_admission::{Chain, Operation};
 use tricorn_meta::UserInfo;
 
-/// JSON that is often nearly right.
+/// Arbitrary JSON that uses the field names and values that plugins look for.
 fn any_json() -> impl Strategy<Value = Value> {
     let word = prop::sample::select(vec![
         "spec",
@@ -94,19 +94,19 @@ const RESOURCES: &[(&str, &str, &str)] = &[
     ("scheduling.k8s.io", "priorityclasses", ""),
 ];
 
-fn world_of(other: &Value) -> World {
-    let world = World::new();
+fn cluster_with(other: &Value) -> FakeCluster {
+    let cluster = FakeCluster::new();
     let mut range = json!({"metadata": {"name": "l", "namespace": "a"}});
     range["spec"] = json!({"limits": [{"type": "Container", "default": {"cpu": "1"}, "min": {"memory": "1Mi"}}, other]});
-    world.put("", "limitranges", range);
-    world.put("", "namespaces", json!({"metadata": {"name": "a", "labels": {"pod-security.kubernetes.io/warn": "restricted"}}}));
+    cluster.put("", "limitranges", range);
+    cluster.put("", "namespaces", json!({"metadata": {"name": "a", "labels": {"pod-security.kubernetes.io/warn": "restricted"}}}));
     let status = json!({"hard": {"pods": "9", "requests.cpu": "5"}, "used": {"pods": "0", "requests.cpu": "0"}});
-    world.put(
+    cluster.put(
         "",
         "resourcequotas",
         json!({"metadata": {"name": "q", "namespace": "a", "resourceVersion": 1}, "spec": {"scopeSelector": other}, "status": status}),
     );
-    world
+    cluster
 }
 
 proptest! {
@@ -120,19 +120,19 @@ proptest! {
             metadata.insert("namespace".into(), "a".into());
         }
         let user = if as_node { UserInfo::new("system:node:n1", ["system:nodes"]) } else { UserInfo::new("me", [""; 0]) };
-        let ask = Ask {
+        let request = TestRequest {
             operation: if update { Operation::Update } else { Operation::Create },
             subresource,
             old: update.then(|| old.clone()),
             user,
-            ..Ask::create(group, resource, object)
+            ..TestRequest::create(group, resource, object)
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        let _ = runtime.block_on(admit_with(&Chain::builtin(), &world_of(&old), ask));
+        let _ = runtime.block_on(admit_with(&Chain::builtin(), &cluster_with(&old), request));
     }
 
     #[test]
-    fn mutation_is_done_after_once(limits in prop::option::of("[1-9]00m"), class in prop::option::of(Just("system-cluster-critical")), toleration in any_json()) {
+    fn mutation_is_idempotent(limits in prop::option::of("[1-9]00m"), class in prop::option::of(Just("system-cluster-critical")), toleration in any_json()) {
         let mut wanted = pod("p");
         if let Some(limits) = limits {
             wanted["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": limits, "memory": "2Mi"}, "requests": {"memory": "2Mi", "cpu": "100m"}});
@@ -141,11 +141,11 @@ proptest! {
             wanted["spec"]["priorityClassName"] = json!(class);
         }
         wanted["spec"]["tolerations"] = json!([toleration]);
-        let world = world_of(&Value::Null);
+        let cluster = cluster_with(&Value::Null);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         let chain = Chain::builtin();
-        if let Ok((once, _)) = runtime.block_on(admit_with(&chain, &world, Ask::create("", "pods", wanted))) {
-            let (twice, _) = runtime.block_on(admit_with(&chain, &world, Ask::create("", "pods", once.clone()))).unwrap();
+        if let Ok((once, _)) = runtime.block_on(admit_with(&chain, &cluster, TestRequest::create("", "pods", wanted))) {
+            let (twice, _) = runtime.block_on(admit_with(&chain, &cluster, TestRequest::create("", "pods", once.clone()))).unwrap();
             prop_assert_eq!(twice, once);
         }
     }
@@ -156,5 +156,5 @@ fn a_name_that_is_too_long_is_not_copied_into_every_container() {
     let mut sent = pod("p");
     let volume = json!({"name": format!("kube-api-access-{}", "x".repeat(100_000)), "projected": {}});
     sent["spec"] = json!({"volumes": [volume], "containers": vec![json!({}); 100]});
-    assert!(admit(&World::new(), Ask::create("", "pods", sent)).unwrap().0.to_string().len() < 200_000);
+    assert!(admit(&FakeCluster::new(), TestRequest::create("", "pods", sent)).unwrap().0.to_string().len() < 200_000);
 }

@@ -1,25 +1,25 @@
-//! What is to be admitted.
+//! Admission attributes: what plugins know about a request.
 
 use std::sync::Arc;
 
 use serde_json::Value;
 use tricorn_meta::{GroupVersionKind, GroupVersionResource, Status, UserInfo};
 
-/// What is done to the object.
+/// The operation of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Operation {
     /// A new object, or a create on a subresource (`pods/binding`, `pods/eviction`, `serviceaccounts/token`).
     Create,
-    /// A changed object or subresource.
+    /// An update of an object or subresource.
     Update,
-    /// A deletion; `object` is `None`, `old_object` the stored one where it is known.
+    /// A deletion. `object` is `None`, and `old_object` is the stored object if it is known.
     Delete,
     /// exec, attach, port-forward or proxy; `object` holds the options.
     Connect,
 }
 
 impl Operation {
-    /// As admission reviews spell it.
+    /// The name in an AdmissionReview.
     pub fn as_str(self) -> &'static str {
         match self {
             Operation::Create => "CREATE",
@@ -30,20 +30,21 @@ impl Operation {
     }
 }
 
-/// One write on its way to the store.
+/// The attributes of a request under admission, and the warnings and audit annotations that plugins add.
 #[derive(Clone, Debug)]
+// RENAME: AdmissionAttributes
 pub struct Request<'a> {
-    /// What is done.
+    /// The operation.
     pub operation: Operation,
-    /// Type of `object`.
+    /// The kind of `object`.
     pub kind: GroupVersionKind,
-    /// The collection that the request's path names.
+    /// The resource in the request's path.
     pub resource: GroupVersionResource,
     /// Subresource; empty for the object itself.
     pub subresource: &'a str,
     /// Namespace; empty for cluster-scoped resources. For namespaces themselves, the namespace's name.
     pub namespace: &'a str,
-    /// Name; empty where a name is still to be generated.
+    /// The object's name; empty if it is yet to be generated.
     pub name: &'a str,
     /// The object as it will be stored; mutating plugins change it.
     pub object: Option<Value>,
@@ -51,18 +52,18 @@ pub struct Request<'a> {
     pub old_object: Option<Arc<Value>>,
     /// CreateOptions, UpdateOptions or DeleteOptions, where the caller has them.
     pub options: Option<Value>,
-    /// Who asks.
+    /// The authenticated user.
     pub user: &'a UserInfo,
-    /// Nothing will be stored: plugins with effects outside the object do nothing.
+    /// Whether this is a dry run, in which plugins must have no side effects.
     pub dry_run: bool,
     /// Texts for the client's `Warning` headers, collected by plugins.
     pub warnings: Vec<String>,
-    /// What plugins have to say in the request's audit events, by key.
+    /// Audit annotations that plugins add, as key and value.
     pub annotations: Vec<(&'static str, String)>,
 }
 
 impl<'a> Request<'a> {
-    /// A request without objects; the remaining parts are set on it.
+    /// Creates attributes without objects. The caller sets the remaining fields.
     pub fn new(
         operation: Operation,
         kind: GroupVersionKind,
@@ -88,32 +89,32 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Whether the request is about the resource (`group`, `resource`), through subresource `subresource`.
+    /// Whether the request is for this resource and subresource.
     pub fn is(&self, group: &str, resource: &str, subresource: &str) -> bool {
         self.resource.resource == resource && self.resource.group == group && self.subresource == subresource
     }
 
-    /// Whether this creates such an object.
+    /// Whether the request creates an object of this resource.
     pub fn creates(&self, group: &str, resource: &str) -> bool {
         self.operation == Operation::Create && self.is(group, resource, "")
     }
 
-    /// Whether this creates or updates such an object itself.
+    /// Whether the request creates or updates an object of this resource, not through a subresource.
     pub fn writes(&self, group: &str, resource: &str) -> bool {
         matches!(self.operation, Operation::Create | Operation::Update) && self.is(group, resource, "")
     }
 
-    /// The new object; null where there is none.
+    /// The new object, or null.
     pub fn new_object(&self) -> &Value {
         self.object.as_ref().unwrap_or(&Value::Null)
     }
 
-    /// The stored object; null where there is none.
-    pub fn stored(&self) -> &Value {
+    /// The stored object, or null.
+    pub fn old_object(&self) -> &Value {
         self.old_object.as_deref().unwrap_or(&Value::Null)
     }
 
-    /// The 403 of a plugin, in upstream's words.
+    /// Builds the 403 with which a plugin rejects the request, in kube-apiserver's format.
     pub fn forbidden(&self, why: impl std::fmt::Display) -> Status {
         let metadata = |key: &str| self.new_object().pointer(&format!("/metadata/{key}")).and_then(Value::as_str).filter(|n| !n.is_empty());
         let name = Some(self.name).filter(|n| !n.is_empty()).or_else(|| metadata("name")).or_else(|| metadata("generateName"));

@@ -1,4 +1,4 @@
-//! A small cluster in memory for the tests of the chain.
+//! An in-memory cluster, and helpers that run the chain against it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -13,24 +13,24 @@ type Key = (String, String, String, String);
 
 /// Objects by group, resource, namespace and name, and an authorizer.
 #[derive(Default)]
-pub struct World {
+pub struct FakeCluster {
     objects: Mutex<BTreeMap<Key, Arc<Value>>>,
     pub authorizer: Authorizer,
-    /// Whether its cache has not heard of any object yet.
-    pub is_behind: bool,
+    /// Makes cached gets miss every object, as a lagging watch cache would.
+    pub is_cache_stale: bool,
 }
 
 fn key(group: &str, resource: &str, namespace: &str, name: &str) -> Key {
     (group.into(), resource.into(), namespace.into(), name.into())
 }
 
-impl World {
+impl FakeCluster {
     /// With namespace `a` and its default service account.
     pub fn new() -> Self {
-        let world = World::default();
-        world.put("", "namespaces", json!({"metadata": {"name": "a"}, "status": {"phase": "Active"}}));
-        world.put("", "serviceaccounts", json!({"metadata": {"name": "default", "namespace": "a"}}));
-        world
+        let cluster = FakeCluster::default();
+        cluster.put("", "namespaces", json!({"metadata": {"name": "a"}, "status": {"phase": "Active"}}));
+        cluster.put("", "serviceaccounts", json!({"metadata": {"name": "default", "namespace": "a"}}));
+        cluster
     }
 
     pub fn put(&self, group: &str, resource: &str, object: Value) {
@@ -39,21 +39,21 @@ impl World {
         self.objects.lock().unwrap().insert(key, Arc::new(object));
     }
 
-    /// Stores charges, if nobody else has charged the same quotas since.
+    /// Stores the charges and returns true, unless one of the quotas has changed since it was read.
     fn store(&self, charges: &Charges) -> bool {
         let mut objects = self.objects.lock().unwrap();
         let version = |quota: &Value| quota["metadata"]["resourceVersion"].as_u64().unwrap_or_default();
-        let place = |quota: &Value| {
+        let key_of = |quota: &Value| {
             let text = |field: &str| quota["metadata"][field].as_str().unwrap_or_default().to_owned();
             key("", "resourcequotas", &text("namespace"), &text("name"))
         };
-        if charges.quotas.iter().any(|quota| version(&objects[&place(quota)]) != version(quota)) {
+        if charges.quotas.iter().any(|quota| version(&objects[&key_of(quota)]) != version(quota)) {
             return false;
         }
         for quota in &charges.quotas {
             let mut stored = quota.clone();
             stored["metadata"]["resourceVersion"] = json!(version(quota) + 1);
-            objects.insert(place(quota), Arc::new(stored));
+            objects.insert(key_of(quota), Arc::new(stored));
         }
         true
     }
@@ -64,9 +64,9 @@ impl World {
 }
 
 #[async_trait]
-impl Objects for World {
+impl Objects for FakeCluster {
     async fn get(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Option<Arc<Value>>, Status> {
-        Ok(if self.is_behind { None } else { self.read(group, resource, namespace, name) })
+        Ok(if self.is_cache_stale { None } else { self.read(group, resource, namespace, name) })
     }
 
     async fn get_fresh(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Option<Arc<Value>>, Status> {
@@ -84,8 +84,8 @@ impl Objects for World {
     }
 }
 
-/// What is admitted, by whom.
-pub struct Ask<'a> {
+/// A request to admit.
+pub struct TestRequest<'a> {
     pub operation: Operation,
     pub group: &'a str,
     pub resource: &'a str,
@@ -96,7 +96,7 @@ pub struct Ask<'a> {
     pub user: UserInfo,
 }
 
-impl<'a> Ask<'a> {
+impl<'a> TestRequest<'a> {
     pub fn create(group: &'a str, resource: &'a str, object: Value) -> Self {
         Self {
             operation: Operation::Create,
@@ -125,34 +125,34 @@ impl<'a> Ask<'a> {
     }
 }
 
-/// Runs the chain; answers the object and the warnings, or the refusal.
-pub fn admit(world: &World, ask: Ask<'_>) -> Result<(Value, Vec<String>), Status> {
+/// Runs the default chain. Returns the admitted object and the warnings.
+pub fn admit(cluster: &FakeCluster, input: TestRequest<'_>) -> Result<(Value, Vec<String>), Status> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-    runtime.block_on(admit_with(&Chain::builtin(), world, ask))
+    runtime.block_on(admit_with(&Chain::builtin(), cluster, input))
 }
 
-/// Runs a chain.
-pub async fn admit_with(chain: &Chain, world: &World, ask: Ask<'_>) -> Result<(Value, Vec<String>), Status> {
-    let object = ask.new.clone().or_else(|| ask.old.clone()).unwrap_or_default();
+/// Runs `chain` and charges the quotas.
+pub async fn admit_with(chain: &Chain, cluster: &FakeCluster, input: TestRequest<'_>) -> Result<(Value, Vec<String>), Status> {
+    let object = input.new.clone().or_else(|| input.old.clone()).unwrap_or_default();
     let text = |p: &str| object.pointer(p).and_then(Value::as_str).unwrap_or_default().to_owned();
     let namespace = text("/metadata/namespace");
     let own_name = text("/metadata/name");
-    let name = if ask.name.is_empty() { own_name.as_str() } else { ask.name };
+    let name = if input.name.is_empty() { own_name.as_str() } else { input.name };
     let mut request = Request {
-        subresource: ask.subresource,
-        object: ask.new,
-        old_object: ask.old.map(Arc::new),
+        subresource: input.subresource,
+        object: input.new,
+        old_object: input.old.map(Arc::new),
         ..Request::new(
-            ask.operation,
-            GroupVersionKind::new(ask.group, "v1", ""),
-            GroupVersionResource::new(ask.group, "v1", ask.resource),
+            input.operation,
+            GroupVersionKind::new(input.group, "v1", ""),
+            GroupVersionResource::new(input.group, "v1", input.resource),
             &namespace,
             name,
-            &ask.user,
+            &input.user,
         )
     };
-    let warnings = chain.admit(&mut request, world).await?;
-    while !world.store(&chain.charge(&request, world).await?) {}
+    let warnings = chain.admit(&mut request, cluster).await?;
+    while !cluster.store(&chain.charge(&request, cluster).await?) {}
     Ok((request.object.unwrap_or_default(), warnings))
 }
 

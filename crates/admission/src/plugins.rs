@@ -1,4 +1,4 @@
-//! The plugins, one a file.
+//! The built-in admission plugins.
 
 mod certificates;
 mod default_ingress_class;
@@ -38,7 +38,7 @@ pub use volume_resize::PersistentVolumeClaimResize;
 
 use crate::Plugin;
 
-/// The plugins before policies and webhooks that upstream enables by default, in upstream's order.
+/// The plugins that kube-apiserver enables by default and runs before policies and webhooks, in its order.
 pub(crate) fn default_plugins() -> Vec<Box<dyn Plugin>> {
     vec![
         Box::new(NamespaceLifecycle),

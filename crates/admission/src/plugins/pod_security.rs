@@ -1,4 +1,4 @@
-//! PodSecurity: the Pod Security Standards, switched on by labels of the namespace.
+//! The PodSecurity plugin, which applies the Pod Security Standards.
 
 mod baseline;
 mod check;
@@ -15,14 +15,14 @@ use crate::{Objects, Operation, Plugin, Request};
 use check::{Pod, Violation, containers_of, name, plural};
 use policy::{LABEL_PREFIX, Level, Policy};
 
-/// Pods that are looked at when their namespace gets another policy; upstream's number.
-const EXISTING_PODS: usize = 3000;
+/// How many existing pods are checked when a namespace's policy changes. The same limit as in kube-apiserver.
+const MAX_EXISTING_PODS: usize = 3000;
 
-/// See the module. The labels `enforce`, `warn` and `audit` are honoured, with their versions.
+/// Checks pods and pod templates against the levels and versions in their namespace's `enforce`, `warn` and `audit` labels.
 pub struct PodSecurity;
 
-/// Where the pod template is in the resources that make pods.
-fn template_of(request: &Request<'_>) -> Option<&'static str> {
+/// The JSON pointer to the pod template in a resource that has one; empty for a pod.
+fn template_pointer(request: &Request<'_>) -> Option<&'static str> {
     Some(match (request.resource.group.as_str(), request.resource.resource.as_str()) {
         ("", "pods") => "",
         ("", "podtemplates") => "/template",
@@ -49,7 +49,7 @@ impl Plugin for PodSecurity {
         if request.writes("", "namespaces") {
             return true;
         }
-        if !write || template_of(request).is_none() {
+        if !write || template_pointer(request).is_none() {
             return false;
         }
         match request.subresource {
@@ -59,94 +59,94 @@ impl Plugin for PodSecurity {
         }
     }
 
-    async fn validate(&self, request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
+    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
         if request.is("", "namespaces", "") {
             check_labels(request)?;
-            return warn_of_existing(request, objects).await;
+            return warn_about_existing_pods(request, cluster).await;
         }
-        let known = match objects.get("", "namespaces", "", request.namespace).await? {
+        let known = match cluster.get("", "namespaces", "", request.namespace).await? {
             Some(namespace) => Some(namespace),
-            // A namespace that has just been made limits its first pods, too.
-            None => objects.get_fresh("", "namespaces", "", request.namespace).await?,
+            // The policy of a namespace that is not in the cache yet must apply to its first pods too.
+            None => cluster.get_fresh("", "namespaces", "", request.namespace).await?,
         };
         let Some(namespace) = known else { return Ok(()) };
         let (enforce, warn) = (Policy::enforced(&namespace), Policy::warned(&namespace));
-        // A pod that is there must be able to end, and to get labels, whatever the policy has become.
-        if is_pod(request) && request.operation == Operation::Update && images(request.stored()).eq(images(request.new_object())) {
+        // An existing pod must be able to terminate and to be relabelled, even if the policy has become stricter.
+        if is_pod(request) && request.operation == Operation::Update && images(request.old_object()).eq(images(request.new_object())) {
             return Ok(());
         }
         let audit = Policy::audited(&namespace);
-        let check = |policy| violations(request.new_object(), template_of(request).unwrap_or_default(), policy);
-        // Nothing is enforced on a workload's template, and who is refused needs no warning.
+        let check = |policy| describe_violations(request.new_object(), template_pointer(request).unwrap_or_default(), policy);
+        // Templates are never rejected, and a rejected pod needs no warning.
         let enforced = is_pod(request).then(|| check(enforce));
         let check_once = |policy| enforced.clone().filter(|_| policy == enforce).unwrap_or_else(|| check(policy));
         let (audited, warned) = (check_once(audit), if matches!(enforced, Some(Some(_))) { None } else { check_once(warn) });
-        if let Some(told) = audited {
+        if let Some(message) = audited {
             request
                 .annotations
-                .push(("pod-security.kubernetes.io/audit-violations", format!("would violate PodSecurity \"{audit}\": {told}")));
+                .push(("pod-security.kubernetes.io/audit-violations", format!("would violate PodSecurity \"{audit}\": {message}")));
         }
         if let Some(enforced) = enforced {
             request.annotations.push(("pod-security.kubernetes.io/enforce-policy", enforce.to_string()));
-            if let Some(told) = enforced {
-                return Err(request.forbidden(format!("violates PodSecurity \"{enforce}\": {told}")));
+            if let Some(message) = enforced {
+                return Err(request.forbidden(format!("violates PodSecurity \"{enforce}\": {message}")));
             }
         }
-        if let Some(told) = warned {
-            request.warnings.push(format!("would violate PodSecurity \"{warn}\": {told}"));
+        if let Some(message) = warned {
+            request.warnings.push(format!("would violate PodSecurity \"{warn}\": {message}"));
         }
         Ok(())
     }
 }
 
-/// What a pod runs: all of what the standards are about that an update can change.
+/// The names and images of a pod's containers. An update that keeps them cannot add a violation.
 fn images(pod: &Value) -> impl Iterator<Item = (&str, &Value)> {
     pod["spec"].as_object().into_iter().flat_map(containers_of).map(|container| (name(container), &container["image"]))
 }
 
-/// Tells who changes a namespace's policy which of its pods could not be made again.
-async fn warn_of_existing(request: &mut Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
-    let (old, new) = (Policy::enforced(request.stored()), Policy::enforced(request.new_object()));
+/// When the `enforce` policy of a namespace changes, warns about existing pods that violate it.
+async fn warn_about_existing_pods(request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    let (old, new) = (Policy::enforced(request.old_object()), Policy::enforced(request.new_object()));
     if request.operation != Operation::Update || new.level == Level::Privileged || (new.minor == old.minor && new.level <= old.level) {
         return Ok(());
     }
-    // By their reasons: the first pod's name, and how many others there are.
-    let mut breaking: BTreeMap<String, (String, usize)> = BTreeMap::new();
-    let mut see = |pod: &Value| {
-        let reasons: Vec<String> = broken(pod, "", new).into_iter().map(|violation| violation.reason).collect();
+    // For each list of reasons: the name of the first pod, and the number of other pods.
+    let mut violators: BTreeMap<String, (String, usize)> = BTreeMap::new();
+    let mut visitor = |pod: &Value| {
+        let reasons: Vec<String> = find_violations(pod, "", new).into_iter().map(|violation| violation.reason).collect();
         if !reasons.is_empty() {
-            breaking.entry(reasons.join(", ")).and_modify(|(_, others)| *others += 1).or_insert((name(&pod["metadata"]).to_owned(), 0));
+            violators.entry(reasons.join(", ")).and_modify(|(_, others)| *others += 1).or_insert((name(&pod["metadata"]).to_owned(), 0));
         }
     };
-    let all = objects.glance("", "pods", request.name, EXISTING_PODS, &mut see).await?;
-    if all > EXISTING_PODS {
+    let all = cluster.glance("", "pods", request.name, MAX_EXISTING_PODS, &mut visitor).await?;
+    if all > MAX_EXISTING_PODS {
         request
             .warnings
-            .push(format!("new PodSecurity enforce level only checked against the first {EXISTING_PODS} of {all} existing pods"));
+            .push(format!("new PodSecurity enforce level only checked against the first {MAX_EXISTING_PODS} of {all} existing pods"));
     }
-    if !breaking.is_empty() {
+    if !violators.is_empty() {
         request.warnings.push(format!("existing pods in namespace {:?} violate the new PodSecurity enforce level \"{new}\"", request.name));
     }
-    request.warnings.extend(breaking.into_iter().map(|(reasons, (first, others))| match others {
+    request.warnings.extend(violators.into_iter().map(|(reasons, (first, others))| match others {
         0 => format!("{first}: {reasons}"),
         _ => format!("{first} (and {others} other {}): {reasons}", plural("pod", others)),
     }));
     Ok(())
 }
 
-/// Refuses labels that do not name a level or a version, where they are new.
+/// Rejects new or changed PodSecurity labels that are not a valid level or version.
 fn check_labels(request: &Request<'_>) -> Result<(), Status> {
     let labels = |object: &Value| object.pointer("/metadata/labels").and_then(Value::as_object).cloned().unwrap_or_default();
-    let (old, new) = (labels(request.stored()), labels(request.new_object()));
+    let (old, new) = (labels(request.old_object()), labels(request.new_object()));
     let mut errors = Vec::new();
     for mode in ["enforce", "audit", "warn"] {
         let is_level = |value: &str| matches!(value, "privileged" | "baseline" | "restricted");
         let is_version = |value: &str| value == "latest" || policy::minor(value).is_some();
         let level = (format!("{LABEL_PREFIX}{mode}"), is_level as fn(&str) -> bool, "must be one of privileged, baseline, restricted");
         let version = (format!("{LABEL_PREFIX}{mode}-version"), is_version as fn(&str) -> bool, "must be \"latest\" or \"v1.x\"");
-        for (label, fits, detail) in [level, version] {
+        for (label, is_valid, detail) in [level, version] {
             if let Some(value) = new.get(&label).filter(|v| old.get(&label) != Some(v))
-                && !value.as_str().is_some_and(fits)
+                && !value.as_str().is_some_and(is_valid)
             {
                 let path = FieldPath::new("metadata").child("labels").key(&label);
                 errors.push(FieldError::invalid(&path, value.clone(), detail));
@@ -157,16 +157,16 @@ fn check_labels(request: &Request<'_>) -> Result<(), Status> {
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid("", "Namespace", name, errors)) }
 }
 
-/// What a pod breaks of a policy.
-fn broken(object: &Value, prefix: &str, policy: Policy) -> Vec<Violation> {
+/// Checks the pod or template at the JSON pointer `prefix` against `policy`.
+fn find_violations(object: &Value, prefix: &str, policy: Policy) -> Vec<Violation> {
     let Some(pod) = Pod::at(object, prefix, policy).filter(|_| policy.level != Level::Privileged) else { return Vec::new() };
     baseline::check(&pod).chain(restricted::check(&pod)).collect()
 }
 
-/// The same, told in one line.
-fn violations(object: &Value, prefix: &str, policy: Policy) -> Option<String> {
-    let told: Vec<String> = broken(object, prefix, policy).iter().map(Violation::told).collect();
-    (!told.is_empty()).then(|| told.join(", "))
+/// Like [`find_violations`], formatted as one message. `None` if there are none.
+fn describe_violations(object: &Value, prefix: &str, policy: Policy) -> Option<String> {
+    let message: Vec<String> = find_violations(object, prefix, policy).iter().map(Violation::message).collect();
+    (!message.is_empty()).then(|| message.join(", "))
 }
 
 #[cfg(test)]
