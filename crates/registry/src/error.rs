@@ -1,9 +1,9 @@
-//! What a failure of the store means to a client of the Kubernetes API.
+//! Maps store errors to Kubernetes `Status` errors.
 
 use tricorn_meta::Status;
 use tricorn_store::Error;
 
-/// A failed store operation as a Status. `operation` and `key` go into the message.
+/// Converts a store error. The message names `operation` and `key`.
 pub(crate) fn store_error(operation: &str, key: &str, error: &Error) -> Status {
     match error {
         Error::Refused(tricorn_mvcc::Error::Compacted) => Status::expired("The resourceVersion for the provided list is too old."),
@@ -12,7 +12,7 @@ pub(crate) fn store_error(operation: &str, key: &str, error: &Error) -> Status {
         Error::Timeout | Error::LeaderChanged => Status::timeout(format_args!("{operation} {key}: {error}"), 1),
         Error::NoLeader | Error::Stopped | Error::NotLeader => Status::service_unavailable(format!("{operation} {key}: {error}")),
         Error::TooManyRequests => Status::too_many_requests(format!("{operation} {key}: {error}"), 1),
-        // A stale leader's write changed nothing and must not be tried again with the same term.
+        // The write of a deposed leader changed nothing, and must not be retried in the same term.
         Error::Fenced { .. } | Error::Refused(tricorn_mvcc::Error::Fenced { .. }) => {
             Status::custom(409, tricorn_meta::Reason::Conflict, format!("{operation} {key}: {error}"), None)
         }
@@ -20,7 +20,8 @@ pub(crate) fn store_error(operation: &str, key: &str, error: &Error) -> Status {
     }
 }
 
-/// The same for a write. One that may have happened names no time to try again: Go's client would do so unasked, and make a second object.
+/// Like [`store_error`], for a write. If the write may have committed, the error has no `retryAfterSeconds`: client-go would retry on its own
+/// and could create a second object.
 pub(crate) fn write_error(key: &str, error: &Error) -> Status {
     match error {
         Error::Timeout | Error::LeaderChanged => Status::timeout(format_args!("write {key}: {error}"), 0),
@@ -28,12 +29,12 @@ pub(crate) fn write_error(key: &str, error: &Error) -> Status {
     }
 }
 
-/// Not everything is known any more that has happened after `wanted`, from where a client watches; what has happened after `oldest` is.
+/// The 410 for a watch from revision `wanted`, when only the changes after `oldest` are available.
 pub(crate) fn too_old(wanted: i64, oldest: i64) -> Status {
     Status::expired(format!("too old resource version: {wanted} ({oldest})"))
 }
 
-/// The server has not got as far as the client wants.
+/// The 504 for a read at revision `wanted`, when this server has only `reached` an earlier one.
 pub(crate) fn too_new(wanted: i64, reached: i64) -> Status {
     let cause = tricorn_meta::StatusCause {
         reason: "ResourceVersionTooLarge".to_owned(),
@@ -50,11 +51,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_may_have_been_written_is_not_to_be_tried_again_unasked() {
+    fn a_write_with_unknown_outcome_has_no_retry_after() {
         for (error, code, wait) in [(Error::Timeout, 504, None), (Error::LeaderChanged, 504, None), (Error::TooManyRequests, 429, Some(1))]
         {
-            let refusal = write_error("k", &error);
-            assert_eq!((refusal.code(), refusal.to_json()["details"]["retryAfterSeconds"].as_i64()), (code, wait), "{error}");
+            let error = write_error("k", &error);
+            assert_eq!((error.code(), error.to_json()["details"]["retryAfterSeconds"].as_i64()), (code, wait), "{error}");
         }
     }
 }

@@ -1,37 +1,38 @@
-//! Where objects live in the store, in upstream's layout.
+//! The store keys of objects, in kube-apiserver's layout.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Every Kubernetes object lives under this prefix.
+/// The prefix of all Kubernetes objects.
 pub(crate) const ROOT: &str = "/registry/";
 
 /// How long an Event is kept.
-pub(crate) const EVENT_TIME_TO_LIVE: Duration = Duration::from_hours(1);
+pub(crate) const EVENT_TTL: Duration = Duration::from_hours(1);
 
-/// One kind of stored thing: what it is called in errors, and under which keys its objects lie.
+/// A resource as it is stored: its name in errors, and the key prefix of its objects.
 ///
-/// Two served versions of a resource share one `StoredResource`.
+/// All served versions of a resource share one `StoredResource`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct StoredResource {
     /// The API group; empty for the core group.
     pub group: Arc<str>,
     /// The plural name, as in the URL.
     pub plural: Arc<str>,
-    /// Whether the objects lie in namespaces.
+    /// Whether the objects are namespaced.
     pub namespaced: bool,
     /// The key prefix, with a slash at both ends.
     pub prefix: Arc<str>,
-    /// Objects vanish this long after they were last written; `None`: they stay.
+    /// Objects expire this long after their last write. `None` means never.
     pub time_to_live: Option<Duration>,
-    /// Records of the servers' own, which the API does not show. They are never encrypted: no client could bring them under a new key.
+    /// Whether these are server-internal records that the API does not serve. They are never encrypted, because no client could rewrite them
+    /// to rotate the key.
     pub is_internal: bool,
 }
 
 impl StoredResource {
     /// A resource built into the API server.
     pub fn builtin(group: &str, plural: &str, namespaced: bool) -> Self {
-        let place = match (group, plural) {
+        let path = match (group, plural) {
             ("", "nodes") => "minions".to_owned(),
             ("", "services") => "services/specs".to_owned(),
             ("", "endpoints") => "services/endpoints".to_owned(),
@@ -45,15 +46,15 @@ impl StoredResource {
             group: group.into(),
             plural: plural.into(),
             namespaced,
-            prefix: format!("{ROOT}{place}/").into(),
-            time_to_live: event.then_some(EVENT_TIME_TO_LIVE),
+            prefix: format!("{ROOT}{path}/").into(),
+            time_to_live: event.then_some(EVENT_TTL),
             is_internal: false,
         }
     }
 
-    /// Records of the servers' own, at this place under the root.
-    pub fn internal(place: &str) -> Self {
-        Self { is_internal: true, ..Self::builtin("", place, false) }
+    /// Server-internal records under `/registry/{path}/`.
+    pub fn internal(path: &str) -> Self {
+        Self { is_internal: true, ..Self::builtin("", path, false) }
     }
 
     /// A resource that a CustomResourceDefinition declares.
@@ -68,7 +69,7 @@ impl StoredResource {
         }
     }
 
-    /// The key of one object; `namespace` is left out for cluster-wide resources.
+    /// The key of one object. `namespace` is ignored for cluster-scoped resources.
     pub fn key(&self, namespace: &str, name: &str) -> String {
         if self.namespaced { format!("{}{namespace}/{name}", self.prefix) } else { format!("{}{name}", self.prefix) }
     }
@@ -100,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_follow_upstreams_layout() {
+    fn keys_follow_the_kube_apiserver_layout() {
         let key = |group, plural, namespaced| StoredResource::builtin(group, plural, namespaced).key("ns", "a");
         assert_eq!(key("", "pods", true), "/registry/pods/ns/a");
         assert_eq!(key("", "nodes", false), "/registry/minions/a");
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_ends_where_the_next_begins() {
+    fn prefix_end_is_the_first_key_after_the_prefix() {
         assert_eq!(prefix_end(b"/registry/pods/"), b"/registry/pods0");
         assert_eq!(prefix_end(&[0xff, 0xff]), vec![0]);
     }

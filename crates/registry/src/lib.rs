@@ -1,38 +1,37 @@
-//! Kubernetes objects in the store.
+//! The API server's storage layer: Kubernetes objects in the store.
 //!
-//! This room knows where an object lives (`/registry/...`, laid out as upstream lays it out), how it is written down and encrypted, how it is
-//! changed without losing anybody else's change, and how it is listed and watched cheaply: every resource that somebody asked for has
-//! one cache, fed by one watch of the store, in which an object is the text that is served, and is parsed once for all who look into it.
+//! This crate maps objects to keys (`/registry/...`, in kube-apiserver's layout), encodes and encrypts them, updates them with optimistic
+//! concurrency, and serves reads, lists and watches from watch caches. A resource gets its watch cache on first use. The cache is fed by one
+//! watch of the store and holds each object as the JSON that is served.
 //!
-//! It must never know HTTP, verbs, users, defaults or validation: what is handed in is what gets stored.
+//! It must not depend on HTTP, verbs, users, defaulting or validation: it stores exactly what it is given.
 
-mod beside;
 mod cache;
 mod codec;
-mod continuation;
-mod encodings;
+mod continue_token;
+mod decoder;
 mod encryption;
 mod error;
-mod head;
+mod extra_ops;
 mod keys;
-mod leases;
+mod lease_manager;
 mod list;
 mod object;
-mod pages;
+mod predicate;
+mod range_pager;
 mod registry;
-mod selected;
 mod watch;
 mod write;
 
-pub use beside::{Beside, unchanged};
-pub use cache::{Cache, Change, ChangeKind};
-pub use continuation::Continuation;
-pub use encodings::Encoding;
+pub use cache::{Batch, Cache, Change, ChangeKind, WatchEvent};
+pub use continue_token::Continuation;
 pub use encryption::Encryption;
+pub use extra_ops::{Beside, unchanged};
 pub use keys::{StoredResource, prefix_end};
-pub use list::{ListQuery, Listing, Paged, Predicate, Version};
-pub use object::Object;
+pub use list::{ListQuery, Listing, Paged, Version};
+pub use object::{Encoding, Object};
+pub use predicate::Predicate;
 pub use registry::Registry;
 pub use tricorn_store::Store;
-pub use watch::{Batch, Watch, WatchEvent};
+pub use watch::Watch;
 pub use write::{Step, WriteOptions};

@@ -1,94 +1,102 @@
-//! One object at one revision: the text that is served, and what is made of it when somebody first asks.
+//! One object at one revision: its JSON as served, and the forms that are derived from that on demand.
+
+mod encodings;
+mod header;
+mod selector_cache;
+
+pub use encodings::Encoding;
 
 use crate::codec;
-use crate::encodings::{Encoding, Encodings};
-use crate::head::Head;
-use crate::selected::Selected;
 use bytes::Bytes;
+use encodings::Encodings;
+use header::Header;
 use parking_lot::Mutex;
+use selector_cache::SelectorCache;
 use serde::de::Error;
 use serde_json::Value;
 use std::sync::{Arc, OnceLock};
 use tricorn_meta::excerpt::{excerpt, part};
 
-/// One object at one revision; shared by all who list, watch or read it. It is kept as its text: most objects are only ever handed on, and a
-/// tree takes several times the room.
+/// One object at one revision, shared by all requests that read, list or watch it.
+///
+/// It is held as JSON text, because most objects are only passed on to clients and a parsed [`Value`] takes several times the memory.
 #[derive(Debug)]
 pub struct Object {
     key: Arc<str>,
     revision: i64,
-    head: Head,
+    header: Header,
     body: Bytes,
-    tree: OnceLock<Arc<Value>>,
-    glances: Mutex<Glances>,
+    parsed: OnceLock<Arc<Value>>,
+    transient: Mutex<TransientValue>,
     encodings: Encodings,
-    selected: Selected,
+    selector_cache: SelectorCache,
 }
 
-/// Whether those who look at an object once get the same tree.
+/// Whether [`Object::parse_uncached`] reuses its result. It does while the object is in the decoded-event cache.
 #[derive(Debug, Default)]
-enum Glances {
+enum TransientValue {
     #[default]
-    Apart,
-    Shared(Option<Arc<Value>>),
+    Disabled,
+    Enabled(Option<Arc<Value>>),
 }
 
 impl Object {
-    fn new(key: Arc<str>, revision: i64, head: Head, body: Bytes) -> Self {
-        let (tree, glances, encodings, selected) = Default::default();
-        Self { key, revision, head, body, tree, glances, encodings, selected }
+    fn new(key: Arc<str>, revision: i64, header: Header, body: Bytes) -> Self {
+        let (parsed, transient, encodings, selector_cache) = Default::default();
+        Self { key, revision, header, body, parsed, transient, encodings, selector_cache }
     }
 
-    /// An object whose tree is at hand.
-    fn of_tree(key: Arc<str>, revision: i64, tree: Value) -> Result<Self, serde_json::Error> {
-        let object = Self::new(key, revision, Head::of(&tree), serde_json::to_vec(&tree)?.into());
-        // Nobody else has it yet.
-        let _first = object.tree.set(Arc::new(tree));
+    /// Builds an object from its parsed form, which it keeps.
+    fn from_value(key: Arc<str>, revision: i64, value: Value) -> Result<Self, serde_json::Error> {
+        let object = Self::new(key, revision, Header::of(&value), serde_json::to_vec(&value)?.into());
+        // Cannot fail: the object is not shared yet.
+        let _first = object.parsed.set(Arc::new(value));
         Ok(object)
     }
 
-    /// Reads what the store holds at `key`. `revision` is the key's modification revision.
+    /// Decodes the plaintext that the store holds at `key`. `revision` is the key's modification revision.
     pub(crate) fn decode(key: Arc<str>, stored: &[u8], revision: i64) -> Result<Self, serde_json::Error> {
         let text = std::str::from_utf8(stored).map_err(serde_json::Error::custom)?;
-        if let Ok(head) = Head::read(text)
-            && !head.metadata.versioned
-            && !head.metadata.linked
-            && let Some(body) = codec::with_version(stored, revision)
+        if let Ok(header) = Header::read(text)
+            && !header.metadata.has_resource_version
+            && !header.metadata.has_self_link
+            && let Some(body) = codec::with_resource_version(stored, revision)
         {
-            return Ok(Self::new(key, revision, head, body));
+            return Ok(Self::new(key, revision, header, body));
         }
-        // Somebody else than this code wrote it.
-        let mut tree = Value::Object(serde_json::from_str(text)?);
-        codec::set_version(&mut tree, revision);
-        Self::of_tree(key, revision, tree)
+        // Written by another client of the store, in a layout that the resourceVersion cannot be spliced into.
+        let mut value = Value::Object(serde_json::from_str(text)?);
+        codec::set_resource_version(&mut value, revision);
+        Self::from_value(key, revision, value)
     }
 
-    /// The same for who has just made `stored` of `tree`, and need not read it.
-    pub(crate) fn written(key: Arc<str>, tree: &Value, stored: &[u8], revision: i64) -> Result<Self, serde_json::Error> {
-        match codec::with_version(stored, revision) {
-            Some(body) => Ok(Self::new(key, revision, Head::of(tree), body)),
+    /// Like [`Object::decode`], but skips parsing: the caller has just encoded `value` as `stored`.
+    pub(crate) fn from_encoded(key: Arc<str>, value: &Value, stored: &[u8], revision: i64) -> Result<Self, serde_json::Error> {
+        match codec::with_resource_version(stored, revision) {
+            Some(body) => Ok(Self::new(key, revision, Header::of(value), body)),
             None => Self::decode(key, stored, revision),
         }
     }
 
-    /// The same object as it is served with another version: what the last event of a deleted object shows.
-    pub(crate) fn at(&self, revision: i64) -> Result<Self, serde_json::Error> {
-        if let Some(body) = codec::with_version(&self.body, revision) {
-            return Ok(Self::new(self.key.clone(), revision, self.head.clone(), body));
+    /// Returns a copy with another resourceVersion, as the `DELETED` event of a watch carries it.
+    pub(crate) fn with_revision(&self, revision: i64) -> Result<Self, serde_json::Error> {
+        if let Some(body) = codec::with_resource_version(&self.body, revision) {
+            return Ok(Self::new(self.key.clone(), revision, self.header.clone(), body));
         }
-        let mut tree = Arc::unwrap_or_clone(self.glance());
-        codec::set_version(&mut tree, revision);
-        Self::of_tree(self.key.clone(), revision, tree)
+        let mut value = Arc::unwrap_or_clone(self.glance());
+        codec::set_resource_version(&mut value, revision);
+        Self::from_value(self.key.clone(), revision, value)
     }
 
-    /// The same object for somebody who is about to replace it: a tree that they make goes with them, and does not stay among the latest changes.
-    pub(crate) fn apart(&self) -> Self {
-        Self { tree: self.tree.clone(), ..Self::new(self.key.clone(), self.revision, self.head.clone(), self.body.clone()) }
+    /// Returns a copy for an update to work on. If the update parses it, the result is freed with the copy and does not stay in the watch
+    /// cache's ring buffer.
+    pub(crate) fn copy_for_update(&self) -> Self {
+        Self { parsed: self.parsed.clone(), ..Self::new(self.key.clone(), self.revision, self.header.clone(), self.body.clone()) }
     }
 
-    /// An object that lives in no store: the answer to a dry run, or a virtual resource. It has no key and no revision.
+    /// Wraps an object that is not in the store, such as the result of a dry run or a virtual resource. It has no key and no revision.
     pub fn unstored(value: Value) -> Result<Self, serde_json::Error> {
-        Self::of_tree(Arc::from(""), 0, value)
+        Self::from_value(Arc::from(""), 0, value)
     }
 
     /// The key in the store.
@@ -101,100 +109,104 @@ impl Object {
         self.revision
     }
 
-    fn tree(&self) -> &Arc<Value> {
-        self.tree.get_or_init(|| self.glance())
+    fn cached_value(&self) -> &Arc<Value> {
+        self.parsed.get_or_init(|| self.glance())
     }
 
     fn parse(&self) -> Value {
-        // The text has been read before; what only a tree refuses, such as a thousand lists in one another, nobody can have written here.
+        // The text has passed a syntax check. Only the parser's depth limit can fail here, and API writes are checked against that limit.
         serde_json::from_slice(&self.body).unwrap_or_else(|error| {
-            tracing::error!(key = %self.key, %error, "what the store holds cannot be read; it is taken for empty");
+            tracing::error!(key = %self.key, %error, "failed to parse a stored object; treating it as empty");
             Value::Null
         })
     }
 
-    /// The object, resourceVersion included. The tree is kept from then on.
+    /// Returns the parsed object, including its resourceVersion. The result is cached for the lifetime of the object.
     pub fn value(&self) -> &Value {
-        self.tree()
+        self.cached_value()
     }
 
-    /// The object, to be kept.
+    /// Like [`Object::value`], for a caller that keeps the result.
+    // RENAME: shared_value
     pub fn shared(&self) -> Arc<Value> {
-        self.tree().clone()
+        self.cached_value().clone()
     }
 
-    /// The object for somebody who looks at it once: a tree that is not there yet is made for them alone, unless the object is news.
+    /// Returns the parsed object without caching it, for one-time use. It reuses the result of [`Object::value`] or of the decoded-event cache
+    /// if there is one.
+    // RENAME: parse_uncached
     pub fn glance(&self) -> Arc<Value> {
-        if let Some(tree) = self.tree.get() {
-            return tree.clone();
+        if let Some(value) = self.parsed.get() {
+            return value.clone();
         }
-        if let Glances::Shared(tree) = &mut *self.glances.lock() {
-            return tree.get_or_insert_with(|| Arc::new(self.parse())).clone();
+        if let TransientValue::Enabled(value) = &mut *self.transient.lock() {
+            return value.get_or_insert_with(|| Arc::new(self.parse())).clone();
         }
         Arc::new(self.parse())
     }
 
-    /// A tree that has what is at these dotted paths, and may have nothing else: for somebody who wants little of the object.
+    /// Parses only the given dotted paths. The result may also contain other fields.
     pub fn excerpt(&self, paths: &[&str]) -> Arc<Value> {
-        if self.tree.get().is_some() || matches!(*self.glances.lock(), Glances::Shared(Some(_))) {
+        if self.parsed.get().is_some() || matches!(*self.transient.lock(), TransientValue::Enabled(Some(_))) {
             return self.glance();
         }
         excerpt(&self.body, paths).map_or_else(|_| self.glance(), Arc::new)
     }
 
-    /// Whether the tree of a glance is kept for the next one from now on.
-    pub(crate) fn share_glances(&self, are_shared: bool) {
-        *self.glances.lock() = if are_shared { Glances::Shared(None) } else { Glances::Apart };
+    /// Starts or stops reusing the result of [`Object::parse_uncached`]. Stopping frees it.
+    pub(crate) fn keep_transient_value(&self, keep: bool) {
+        *self.transient.lock() = if keep { TransientValue::Enabled(None) } else { TransientValue::Disabled };
     }
 
-    /// The object as it goes over the wire, resourceVersion included.
+    /// The JSON as it is served, including the resourceVersion.
     pub fn body(&self) -> &Bytes {
         &self.body
     }
 
-    /// The object in another encoding, made by `make` for the first who asks and kept for as long as the object is.
-    pub fn encoded<E>(&self, encoding: Encoding, make: impl Fn(&Value) -> Result<Bytes, E>) -> Result<Bytes, E> {
-        self.encodings.get_or_make(encoding, || make(&self.glance()))
+    /// Returns the object in another encoding. `encode` runs on first use, and its result is cached for the lifetime of the object.
+    pub fn encoded<E>(&self, encoding: Encoding, encode: impl Fn(&Value) -> Result<Bytes, E>) -> Result<Bytes, E> {
+        self.encodings.get_or_encode(encoding, || encode(&self.glance()))
     }
 
-    /// How many bytes the object has in all encodings that have been made of it, JSON among them.
+    /// The total size of the JSON and all cached encodings.
     pub(crate) fn bytes(&self) -> usize {
         self.body.len() + self.encodings.bytes()
     }
 
-    /// The version of the API that the object is written in.
+    /// The `apiVersion` that the object is stored in.
     pub fn api_version(&self) -> &str {
-        &self.head.api_version
+        &self.header.api_version
     }
 
-    /// metadata.namespace; empty for cluster-wide objects.
+    /// `metadata.namespace`; empty for cluster-scoped objects.
     pub fn namespace(&self) -> &str {
-        &self.head.metadata.namespace
+        &self.header.metadata.namespace
     }
 
-    /// metadata.name.
+    /// `metadata.name`.
     pub fn name(&self) -> &str {
-        &self.head.metadata.name
+        &self.header.metadata.name
     }
 
-    /// The part of its text that is its metadata.
+    /// The JSON text of `metadata`.
+    // RENAME: metadata_json
     pub fn metadata_text(&self) -> &str {
         part(&self.body, "metadata").unwrap_or("{}")
     }
 
-    /// One of metadata.labels.
+    /// The value of a label.
     pub fn label(&self, key: &str) -> Option<&str> {
-        self.selected.label(&self.body, key)
+        self.selector_cache.label(&self.body, key)
     }
 
-    /// What field selectors find at `path`: `read` says it to the first who asks, and it is kept for as long as the object is.
+    /// The value that field selectors see at `path`. `read` computes it on first use, and it is cached for the lifetime of the object.
     pub fn field(&self, path: &str, read: impl Fn() -> String) -> &str {
-        self.selected.field(path, read)
+        self.selector_cache.field(path, read)
     }
 
-    /// metadata.uid.
+    /// `metadata.uid`.
     pub fn uid(&self) -> &str {
-        &self.head.metadata.uid
+        &self.header.metadata.uid
     }
 }
 
@@ -209,22 +221,22 @@ mod tests {
     }
 
     #[test]
-    fn an_object_is_what_the_store_holds_with_its_version() {
+    fn decoding_adds_the_resource_version() {
         let own = r#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"a","namespace":"n","uid":"u"},"spec":{"metadata":{}}}"#;
-        let foreign = r#" {"spec":{"metadata":{}},"metadata":{"uid":"u","resourceVersion":"3","namespace":"n","name":"a"},"kind":"Pod","apiVersion":"v1"}"#;
-        for stored in [own, foreign] {
+        let other_layout = r#" {"spec":{"metadata":{}},"metadata":{"uid":"u","resourceVersion":"3","namespace":"n","name":"a"},"kind":"Pod","apiVersion":"v1"}"#;
+        for stored in [own, other_layout] {
             let object = object(stored);
             let served: Value = serde_json::from_slice(object.body()).unwrap();
             assert_eq!((&*object.glance(), object.value()), (&served, &served));
             assert_eq!((object.api_version(), object.namespace(), object.name(), object.uid()), ("v1", "n", "a", "u"));
             assert_eq!(served["metadata"]["resourceVersion"], "7");
-            let last = object.at(12).unwrap();
+            let last = object.with_revision(12).unwrap();
             assert_eq!((last.value()["metadata"]["resourceVersion"].as_str(), last.uid(), last.revision()), (Some("12"), "u", 12));
         }
     }
 
     #[test]
-    fn strange_shapes_are_objects_and_what_is_no_json_is_none() {
+    fn odd_field_types_decode_but_invalid_json_does_not() {
         for stored in [r#"{"metadata":null}"#, r#"{"apiVersion":5,"metadata":{"name":{}}}"#, r#"{"metadata":{"resourceVersion":null}}"#] {
             let object = object(stored);
             let served: Value = serde_json::from_slice(object.body()).unwrap();
@@ -236,24 +248,24 @@ mod tests {
     }
 
     #[test]
-    fn a_glance_keeps_nothing() {
+    fn encoding_does_not_cache_the_parsed_object() {
         let object = object(r#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"a"}}"#);
         object.encoded(Encoding::Cbor, |value| Ok::<_, ()>(value["kind"].to_string().into())).unwrap();
-        assert!(object.tree.get().is_none());
+        assert!(object.parsed.get().is_none());
         assert_eq!(object.shared()["kind"], json!("Pod"));
-        assert!(object.tree.get().is_some());
+        assert!(object.parsed.get().is_some());
     }
 
     #[test]
-    fn selectors_and_changes_leave_no_tree_behind() {
+    fn selectors_and_updates_do_not_cache_the_parsed_object() {
         let labels = json!({"long".repeat(79): "ü", "a": "b", "odd": 1, "empty": "", "z": "a"});
         let object = object(&format!(r#"{{"apiVersion":"v1","kind":"Pod","metadata":{{"labels":{labels}}},"spec":{{"nodeName":"n"}}}}"#));
         assert_eq!(["a", "empty", "z"].map(|key| object.label(key)), [Some("b"), Some(""), Some("a")]);
         assert_eq!(["odd", "none", "b", ""].map(|key| object.label(key)), [None; 4]);
         assert_eq!(object.field("spec.nodeName", || object.excerpt(&["spec.nodeName"])["spec"]["nodeName"].as_str().unwrap().into()), "n");
         assert_eq!(object.field("status.phase", String::new), "");
-        assert_eq!(object.field("spec.nodeName", || panic!("it has been read")), "n");
-        assert_eq!(object.apart().value()["kind"], "Pod");
-        assert!(object.tree.get().is_none());
+        assert_eq!(object.field("spec.nodeName", || panic!("the field should be cached")), "n");
+        assert_eq!(object.copy_for_update().value()["kind"], "Pod");
+        assert!(object.parsed.get().is_none());
     }
 }

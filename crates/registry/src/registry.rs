@@ -1,13 +1,16 @@
-//! The front of the registry: reading, listing and watching; writing is in `write`.
+//! The [`Registry`], with its gets, lists and watches. Writes are in `write.rs`.
 
-use crate::cache::{self, Cache, Reader};
+use crate::cache::{self, Cache};
+use crate::continue_token::Continuation;
+use crate::decoder::Decoder;
 use crate::encryption::Encryption;
 use crate::error::{store_error, too_old};
 use crate::keys::{StoredResource, prefix_end};
-use crate::leases::Leases;
-use crate::list::{CONTINUATION_EXPIRED, ListQuery, Page, Paged, Predicate, Version, start_key};
+use crate::lease_manager::LeaseManager;
+use crate::list::{CONTINUE_EXPIRED_MESSAGE, ListQuery, PageBuilder, Paged, Version, start_key};
 use crate::object::Object;
-use crate::pages::Pages;
+use crate::predicate::Predicate;
+use crate::range_pager::RangePager;
 use crate::watch::Watch;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -23,17 +26,17 @@ use tricorn_proto::etcdserverpb::RangeRequest;
 use tricorn_proto::mvccpb::KeyValue;
 use tricorn_store::{Store, WatchMessage, WatchOptions};
 
-/// Reading a watch's past from the store's history takes at most this long.
-const HISTORY_DEADLINE: Duration = Duration::from_secs(10);
-/// A watch that would begin with more changes than this, or more bytes of them, is told to list instead: they are kept for it alone.
-const HISTORY_CHANGES: usize = 20_000;
-const HISTORY_BYTES: usize = 32 << 20;
-/// The same for all watches of a server together.
-const ALL_HISTORY_BYTES: usize = 8 * HISTORY_BYTES;
-/// Of the past of a resource about so many bytes are read at once, where it is not known how many objects are wanted.
-const PAST_BYTES: usize = 1 << 20;
+/// The time limit for reading a watch's backlog from the store's history.
+const BACKLOG_READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// A watch with a larger backlog than these two limits gets a 410 and must relist, because the backlog is held in memory for it alone.
+const MAX_BACKLOG_CHANGES: usize = 20_000;
+const MAX_BACKLOG_BYTES: usize = 32 << 20;
+/// The limit for the backlogs of all watches of a server.
+const MAX_TOTAL_BACKLOG_BYTES: usize = 8 * MAX_BACKLOG_BYTES;
+/// The page size of a historical list with a selector, where it is unknown how many objects must be read.
+const HISTORY_PAGE_BYTES: usize = 1 << 20;
 
-/// All Kubernetes objects of the cluster, as this server sees them. Clones share everything.
+/// The Kubernetes objects of the cluster, as this server sees them. Clones share all state.
 #[derive(Clone)]
 pub struct Registry {
     inner: Arc<Inner>,
@@ -43,39 +46,39 @@ struct Inner {
     store: Store,
     encryption: Encryption,
     caches: RwLock<HashMap<Arc<str>, Arc<Cache>>>,
-    /// One task a cache; they end with the registry, or when it is forgotten.
-    feeds: Mutex<JoinSet<()>>,
-    leases: Leases,
-    /// Bytes of history that watches may still begin with.
-    histories: Arc<Semaphore>,
+    /// One task per watch cache. It ends with the registry, or after its cache is dropped.
+    cachers: Mutex<JoinSet<()>>,
+    leases: LeaseManager,
+    /// The bytes that remain of `MAX_TOTAL_BACKLOG_BYTES`.
+    backlog_budget: Arc<Semaphore>,
 }
 
 impl Registry {
-    /// The registry over a running store. Nothing is read until somebody asks.
+    /// Creates a registry over a running store. Nothing is read until a resource is first used.
     pub fn new(store: Store, encryption: Encryption) -> Self {
-        let ((caches, feeds, leases), histories) = (Default::default(), Arc::new(Semaphore::new(ALL_HISTORY_BYTES)));
-        Self { inner: Arc::new(Inner { store, encryption, caches, feeds, leases, histories }) }
+        let ((caches, cachers, leases), backlog_budget) = (Default::default(), Arc::new(Semaphore::new(MAX_TOTAL_BACKLOG_BYTES)));
+        Self { inner: Arc::new(Inner { store, encryption, caches, cachers, leases, backlog_budget }) }
     }
 
-    /// The store beneath.
+    /// The underlying store.
     pub fn store(&self) -> &Store {
         &self.inner.store
     }
 
-    /// How objects are encrypted there.
+    /// The storage transformer that encrypts objects at rest.
     pub fn encryption(&self) -> &Encryption {
         &self.inner.encryption
     }
 
-    pub(crate) fn reader<'a>(&'a self, resource: &'a StoredResource) -> Reader<'a> {
-        Reader { encryption: &self.inner.encryption, resource }
+    pub(crate) fn decoder<'a>(&'a self, resource: &'a StoredResource) -> Decoder<'a> {
+        Decoder { encryption: &self.inner.encryption, resource }
     }
 
-    pub(crate) fn leases(&self) -> &Leases {
+    pub(crate) fn leases(&self) -> &LeaseManager {
         &self.inner.leases
     }
 
-    /// The cache of a resource, started if this is the first time anybody asks. Must be called within a runtime.
+    /// Returns the watch cache of a resource, and starts it on first use. Must be called within a Tokio runtime.
     pub fn cache(&self, resource: &StoredResource) -> Arc<Cache> {
         if let Some(cache) = self.started_cache(resource) {
             return cache;
@@ -83,37 +86,39 @@ impl Registry {
         let mut caches = self.inner.caches.write();
         let new = || {
             let cache = Arc::new(Cache::new(resource.clone()));
-            let mut feeds = self.inner.feeds.lock();
-            while feeds.try_join_next().is_some() {}
-            feeds.spawn(cache::run(self.inner.store.clone(), self.inner.encryption.clone(), cache.clone()));
+            let mut cachers = self.inner.cachers.lock();
+            while cachers.try_join_next().is_some() {}
+            cachers.spawn(cache::run(self.inner.store.clone(), self.inner.encryption.clone(), cache.clone()));
             cache
         };
         caches.entry(resource.prefix.clone()).or_insert_with(new).clone()
     }
 
-    /// Lets go of the cache of a resource that is served no more. Who has it still is served for some seconds; who asks again gets a new one.
+    /// Drops the watch cache of a resource that is no longer served. Its current users get updates for a few more seconds, and a later use starts
+    /// a new cache.
+    // RENAME: drop_cache
     pub fn forget(&self, resource: &StoredResource) {
-        self.inner.caches.write().remove(&resource.prefix).inspect(|cache| cache.forgotten.notify_one());
+        self.inner.caches.write().remove(&resource.prefix).inspect(|cache| cache.dropped.notify_one());
     }
 
     pub(crate) fn started_cache(&self, resource: &StoredResource) -> Option<Arc<Cache>> {
         self.inner.caches.read().get(&resource.prefix).cloned()
     }
 
-    /// How many objects a resource has, if its cache knows: none is filled for this.
+    /// The number of objects of a resource, if its watch cache is ready. Does not start a cache.
     pub fn count(&self, resource: &StoredResource) -> Option<usize> {
         let cache = self.started_cache(resource).filter(|cache| cache.is_ready())?;
         Some(cache.state.read().objects().len())
     }
 
-    /// Ends all caches; watches and waiting readers end with an error.
+    /// Stops all cachers. Watches and waiting reads end with an error.
     pub async fn shutdown(&self) {
-        let mut feeds = std::mem::take(&mut *self.inner.feeds.lock());
-        feeds.shutdown().await;
+        let mut cachers = std::mem::take(&mut *self.inner.cachers.lock());
+        cachers.shutdown().await;
     }
 
-    /// The cache of a resource, as fresh as a read that starts now must be.
-    async fn fresh(&self, resource: &StoredResource) -> Result<Arc<Cache>, Status> {
+    /// Returns the watch cache once it has caught up with the store's read index, which makes a read from it linearizable.
+    async fn linearizable_cache(&self, resource: &StoredResource) -> Result<Arc<Cache>, Status> {
         let cache = self.cache(resource);
         let (revision, ready) = tokio::join!(self.inner.store.read_index(), cache.ready());
         ready?;
@@ -122,10 +127,10 @@ impl Registry {
         Ok(cache)
     }
 
-    /// The cache of a resource, as fresh as `version` asks for.
+    /// Returns the watch cache once it is as fresh as `version` requires.
     async fn cache_at(&self, resource: &StoredResource, version: Version) -> Result<Arc<Cache>, Status> {
         match version {
-            Version::Latest => self.fresh(resource).await,
+            Version::Latest => self.linearizable_cache(resource).await,
             Version::Any => {
                 let cache = self.cache(resource);
                 cache.ready().await?;
@@ -133,7 +138,7 @@ impl Registry {
             }
             Version::Own => {
                 let cache = self.cache(resource);
-                cache.wait_for(cache.written.load(Ordering::Relaxed)).await?;
+                cache.wait_for(cache.last_local_write.load(Ordering::Relaxed)).await?;
                 Ok(cache)
             }
             Version::NotOlderThan(revision) | Version::Exact(revision) => {
@@ -144,12 +149,12 @@ impl Registry {
         }
     }
 
-    /// A revision that the cache of a resource has reached, as fresh as `version` asks for.
+    /// Returns the watch cache's revision once it is as fresh as `version` requires.
     pub async fn revision(&self, resource: &StoredResource, version: Version) -> Result<i64, Status> {
         Ok(self.cache_at(resource, version).await?.revision())
     }
 
-    /// One object, as of now or later.
+    /// A linearizable [`Registry::get`].
     pub fn read<'a>(
         &'a self,
         resource: &'a StoredResource,
@@ -159,22 +164,22 @@ impl Registry {
         Box::pin(self.get(resource, namespace, name, Version::Latest))
     }
 
-    /// One object, as fresh as `version` asks for.
+    /// Returns one object, as fresh as `version` requires.
     pub async fn get(&self, resource: &StoredResource, namespace: &str, name: &str, version: Version) -> Result<Arc<Object>, Status> {
         let cache = self.cache_at(resource, version).await?;
         cache.get(&resource.key(namespace, name)).ok_or_else(|| Status::not_found(&resource.group, &resource.plural, name))
     }
 
-    /// One key straight from the store.
+    /// Reads one key from the store, bypassing the watch cache.
     pub(crate) fn read_key<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<KeyValue>, Status>> {
         Box::pin(async move {
             let request = RangeRequest { key: Bytes::copy_from_slice(key.as_bytes()), ..RangeRequest::default() };
-            let answer = self.inner.store.range(request).await.map_err(|error| store_error("read", key, &error))?;
-            Ok(answer.kvs.into_iter().next())
+            let response = self.inner.store.range(request).await.map_err(|error| store_error("read", key, &error))?;
+            Ok(response.kvs.into_iter().next())
         })
     }
 
-    /// A list, or a page of one.
+    /// Returns a list, or one page of it.
     pub fn list<'a>(&'a self, resource: &'a StoredResource, query: &'a ListQuery) -> BoxFuture<'a, Result<Paged, Status>> {
         Box::pin(async move {
             let continued = query.continuation.as_ref();
@@ -184,40 +189,40 @@ impl Registry {
             };
             let cache = self.cache_at(resource, version).await?;
             let scope = resource.scope(query.namespace.as_deref());
-            let start = start_key(&cache, query);
+            let start = start_key(resource, query);
             let page = {
                 let state = cache.state.read();
                 let revision = if let Version::Exact(revision) = version { revision } else { state.revision() };
-                let page = Page { prefix: &resource.prefix, query, revision };
-                state.snapshot(&scope, &start, revision).map(|objects| page.cut(objects))
+                let page = PageBuilder { prefix: &resource.prefix, query, revision };
+                state.snapshot(&scope, &start, revision).map(|objects| page.build(objects))
             };
             if let Some(page) = page {
                 return Ok(Paged::Page(page));
             }
             let Version::Exact(revision) = version else {
-                return Err(Status::internal(format!("list {}: the cache has lost its present", resource.prefix)));
+                return Err(Status::internal(format!("list {}: the watch cache has no snapshot of its current revision", resource.prefix)));
             };
-            match self.list_past(resource, start.max(scope.clone()), revision, query).await {
-                Ok((objects, behind)) => {
-                    let mut page = Page { prefix: &resource.prefix, query, revision }.cut(objects.iter());
-                    page.remaining = page.remaining.map(|read| read + behind);
+            match self.list_from_history(resource, start.max(scope.clone()), revision, query).await {
+                Ok((objects, unread)) => {
+                    let mut page = PageBuilder { prefix: &resource.prefix, query, revision }.build(objects.iter());
+                    page.remaining = page.remaining.map(|read| read + unread);
                     Ok(Paged::Page(page))
                 }
-                Err(refusal) if refusal.code() == 410 => match continued {
+                Err(error) if error.code() == 410 => match continued {
                     Some(at) => {
-                        let token = crate::Continuation { revision: None, start: at.start.clone() }.encode();
-                        Ok(Paged::Expired { message: CONTINUATION_EXPIRED, token })
+                        let token = Continuation { revision: None, start: at.start.clone() }.encode();
+                        Ok(Paged::Expired { message: CONTINUE_EXPIRED_MESSAGE, token })
                     }
-                    None => Err(refusal),
+                    None => Err(error),
                 },
-                Err(refusal) => Err(refusal),
+                Err(error) => Err(error),
             }
         })
     }
 
-    /// The objects from `start` on that are wanted, as the store's history has them: no more than a page takes, and one by which to see
-    /// that it is not the last. Where all are wanted, also how many lie behind them.
-    async fn list_past(
+    /// Reads the matching objects from key `start` on from the store's history: one page, and one more object to show whether another page
+    /// follows. Also returns the number of unread objects, which is meaningful only without a selector.
+    async fn list_from_history(
         &self,
         resource: &StoredResource,
         start: String,
@@ -225,23 +230,24 @@ impl Registry {
         query: &ListQuery,
     ) -> Result<(Vec<Arc<Object>>, usize), Status> {
         let scope = &resource.scope(query.namespace.as_deref());
-        let most = if query.limit == 0 { usize::MAX } else { query.limit.saturating_add(1) };
-        let (limit, bytes) = if query.predicate.is_all() { (i64::try_from(most).unwrap_or(0), usize::MAX) } else { (0, PAST_BYTES) };
+        let max_objects = if query.limit == 0 { usize::MAX } else { query.limit.saturating_add(1) };
+        let (limit, bytes) =
+            if query.predicate.is_all() { (i64::try_from(max_objects).unwrap_or(0), usize::MAX) } else { (0, HISTORY_PAGE_BYTES) };
         let range_end = prefix_end(scope.as_bytes()).into();
         let request = RangeRequest { key: start.into(), range_end, limit, revision, serializable: true, ..RangeRequest::default() };
-        let (mut pages, mut objects, mut behind) = (Pages::new(&self.inner.store, request, bytes), Vec::new(), 0);
-        while objects.len() < most
+        let (mut pages, mut objects, mut unread) = (RangePager::new(&self.inner.store, request, bytes), Vec::new(), 0);
+        while objects.len() < max_objects
             && let Some(page) = pages.next().await.map_err(|error| store_error("list", scope, &error))?
         {
-            behind = usize::try_from(page.count).unwrap_or(0).saturating_sub(page.kvs.len());
-            // The past may be under a key that has been given up.
-            let read = self.reader(resource).all(page.kvs).await.map_err(|refusal| Status::expired(refusal.message()))?;
+            unread = usize::try_from(page.count).unwrap_or(0).saturating_sub(page.kvs.len());
+            // An old revision may be encrypted with a key that has since been removed. Treat it as compacted.
+            let read = self.decoder(resource).decode_all(page.kvs).await.map_err(|error| Status::expired(error.message()))?;
             objects.extend(read.into_iter().filter(|object| query.predicate.matches(object)));
         }
-        Ok((objects, behind))
+        Ok((objects, unread))
     }
 
-    /// A watch of everything that happens after `from`. A revision that this server has not come to is not waited for.
+    /// Watches the changes after `from`. It does not wait for a revision that this server has not reached yet.
     pub async fn watch(
         &self,
         resource: &StoredResource,
@@ -259,22 +265,22 @@ impl Registry {
                 drop(state);
                 return Ok(Watch::new(cache, position, VecDeque::new(), scope, predicate, from));
             }
-            // It takes the ring along: the beginning of that moves on with every write, and would be gone before the history is told.
+            // Copy the ring buffer into the backlog. Every write moves its start, which could be gone before the history is delivered.
             let ring = state.position_after(until).and_then(|first| state.all_from(first)).into_iter().flatten();
             (from, until, ring.filter(|change| change.object.key().starts_with(&scope)).cloned().collect::<Vec<_>>(), state.end())
         };
-        let (mut history, mut room) = self.history(resource, &scope, from, until).await?;
-        room.merge(self.room_for(ring.iter().map(|change| change.bytes()).sum()).ok_or_else(|| too_old(from, until))?);
+        let (mut history, mut permit) = self.history(resource, &scope, from, until).await?;
+        permit.merge(self.reserve_backlog(ring.iter().map(|change| change.bytes()).sum()).ok_or_else(|| too_old(from, until))?);
         history.extend(ring);
-        Ok(Watch::new(cache, end, history, scope, predicate, from).holding(room))
+        Ok(Watch::new(cache, end, history, scope, predicate, from).with_backlog_permit(permit))
     }
 
-    /// A share of the history that all watches may have, if there is so much left.
-    fn room_for(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        self.inner.histories.clone().try_acquire_many_owned(bytes.try_into().ok()?).ok()
+    /// Reserves `bytes` of the backlog budget, or returns `None` if too little is left.
+    fn reserve_backlog(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        self.inner.backlog_budget.clone().try_acquire_many_owned(bytes.try_into().ok()?).ok()
     }
 
-    /// A watch that begins with the objects as they are, at least as fresh as `version` says: those objects, their revision, and the watch of what follows.
+    /// Returns the current objects, their revision, and a watch from that revision on. The objects are as fresh as `version` requires.
     pub async fn watch_list(
         &self,
         resource: &StoredResource,
@@ -296,7 +302,8 @@ impl Registry {
         Ok((objects, revision, Watch::new(cache, position, VecDeque::new(), scope, predicate, revision)))
     }
 
-    /// The changes under `scope` after `from`, up to and including `until`, from the store's history; and the room that they take.
+    /// Reads the changes under `scope` in the revisions `from + 1..=until` from the store's history. Returns them with their share of the backlog
+    /// budget.
     async fn history(
         &self,
         resource: &StoredResource,
@@ -313,21 +320,26 @@ impl Registry {
         };
         let mut watcher = self.inner.store.watch(options);
         watcher.request_progress();
-        let (mut changes, mut room) = (VecDeque::new(), self.room_for(0).ok_or_else(|| too_old(from, until))?);
+        let (mut changes, mut permit) = (VecDeque::new(), self.reserve_backlog(0).ok_or_else(|| too_old(from, until))?);
         let read = async {
             loop {
                 match watcher.next().await {
                     Some(WatchMessage::Events { revision, .. } | WatchMessage::Progress { revision }) if revision > until => return Ok(()),
                     Some(WatchMessage::Events { revision, events }) => {
-                        // Where nobody knows any more what an object was before, nobody knows who has seen it.
+                        // The previous value is compacted, so it is unknown whether the object matched the watcher's selector.
                         if events.iter().any(|event| event.prev_kv.is_none() && event.kv.as_ref().is_some_and(|kv| kv.version != 1)) {
                             return Err(too_old(from, revision));
                         }
                         for event in events.iter() {
-                            changes.extend(self.reader(resource).change(event).await.map_err(|_| too_old(from, revision))?.map(Arc::new));
+                            changes.extend(
+                                cache::Change::from_event(self.decoder(resource), event)
+                                    .await
+                                    .map_err(|_| too_old(from, revision))?
+                                    .map(Arc::new),
+                            );
                         }
-                        room.merge(self.room_for(events.bytes()).ok_or_else(|| too_old(from, revision))?);
-                        if changes.len() > HISTORY_CHANGES || room.num_permits() > HISTORY_BYTES {
+                        permit.merge(self.reserve_backlog(events.bytes()).ok_or_else(|| too_old(from, revision))?);
+                        if changes.len() > MAX_BACKLOG_CHANGES || permit.num_permits() > MAX_BACKLOG_BYTES {
                             return Err(too_old(from, revision));
                         }
                     }
@@ -337,13 +349,13 @@ impl Registry {
                         return Err(too_old(from, compact_revision));
                     }
                     Some(WatchMessage::Canceled { reason, .. }) => return Err(Status::internal(format!("watch {scope}: {reason}"))),
-                    None => return Err(Status::internal(format!("watch {scope}: the store ended it"))),
+                    None => return Err(Status::internal(format!("watch {scope}: the store closed the watch"))),
                 }
             }
         };
-        match tokio::time::timeout(HISTORY_DEADLINE, read).await {
-            Ok(Ok(())) => Ok((changes, room)),
-            Ok(Err(refusal)) => Err(refusal),
+        match tokio::time::timeout(BACKLOG_READ_TIMEOUT, read).await {
+            Ok(Ok(())) => Ok((changes, permit)),
+            Ok(Err(error)) => Err(error),
             Err(_) => Err(Status::timeout(format_args!("watch {scope}: reading the history from revision {from} took too long"), 1)),
         }
     }
@@ -358,18 +370,18 @@ mod tests {
     use tricorn_proto::etcdserverpb::{CompactionRequest, PutRequest};
     use tricorn_store::{MemoryDisk, StoreConfig};
 
-    async fn alone() -> Store {
+    async fn single_member_store() -> Store {
         Store::start(StoreConfig::new("a", MemoryDisk::default())).await.unwrap()
     }
 
-    /// Writes beneath the registry, and says at which revision.
+    /// Writes directly to the store and returns the revision.
     async fn put(store: &Store, key: String, value: &'static str) -> i64 {
         let request = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
         store.put(request, None).await.unwrap().header.unwrap().revision
     }
 
-    /// What a watch tells up to a revision.
-    async fn told(watch: &mut Watch, until: i64) -> Vec<ChangeKind> {
+    /// The event types that a watch delivers up to revision `until`.
+    async fn event_kinds(watch: &mut Watch, until: i64) -> Vec<ChangeKind> {
         let mut kinds = Vec::new();
         while watch.seen() < until {
             let batch = tokio::time::timeout(Duration::from_secs(60), watch.next()).await.unwrap().unwrap();
@@ -378,11 +390,11 @@ mod tests {
         kinds
     }
 
-    /// All pages of a list, by the names in them, and how many objects are said to come behind each.
+    /// Each page of a list: its concatenated names and its count of remaining objects.
     async fn pages(registry: &Registry, maps: &StoredResource, mut query: ListQuery) -> Vec<(String, Option<usize>)> {
         let mut pages = Vec::new();
         loop {
-            let Paged::Page(page) = registry.list(maps, &query).await.unwrap() else { panic!("it is not that old") };
+            let Paged::Page(page) = registry.list(maps, &query).await.unwrap() else { panic!("the continue token expired") };
             pages.push((page.objects.iter().map(|object| object.name()).collect(), page.remaining));
             query.continuation = page.continuation;
             if query.continuation.is_none() {
@@ -391,21 +403,20 @@ mod tests {
         }
     }
 
-    /// A page of ten once took all there was.
     #[tokio::test(flavor = "multi_thread")]
-    async fn no_more_of_the_past_is_read_than_is_asked_for() {
-        let store = alone().await;
+    async fn a_historical_list_reads_only_what_its_page_needs() {
+        let store = single_member_store().await;
         store.leadership().wait_for(|now| now.is_leader).await.unwrap();
         let (maps, early) = (StoredResource::builtin("", "configmaps", true), Registry::new(store.clone(), Encryption::default()));
         let mut revision = 0;
         for name in ["a", "b", "c", "d", "e"] {
-            // Some fit into what is read at once.
-            let map = json!({"metadata": {"name": name, "namespace": "n"}, "data": {"a": "x".repeat(PAST_BYTES / 2)}});
+            // Two objects fill a page of the store.
+            let map = json!({"metadata": {"name": name, "namespace": "n"}, "data": {"a": "x".repeat(HISTORY_PAGE_BYTES / 2)}});
             revision = early.create(&maps, "n", name, map, WriteOptions::default()).await.unwrap().revision();
         }
         early.update(&maps, "n", "c", WriteOptions::default(), |_| async { Ok(Step::Delete) }).await.unwrap();
 
-        // Whoever comes later has nothing of that in a cache.
+        // A registry that starts later does not have these revisions in its watch cache.
         let late = Registry::new(store.clone(), Encryption::default());
         let only = |names: &'static str| Predicate::new(move |object| names.contains(object.name()));
         for (limit, predicate, expected, read) in [
@@ -418,9 +429,9 @@ mod tests {
             (2, only("ac"), vec![("ac", None)], 2),
         ] {
             let query = ListQuery { version: Version::Exact(revision), limit, predicate, ..ListQuery::default() };
-            let (objects, _) = late.list_past(&maps, maps.scope(None), revision, &query).await.unwrap();
+            let (objects, _) = late.list_from_history(&maps, maps.scope(None), revision, &query).await.unwrap();
             assert!(objects.len() <= read, "{} objects for a page of {limit}", objects.len());
-            let expected: Vec<_> = expected.into_iter().map(|(names, behind)| (names.to_owned(), behind)).collect();
+            let expected: Vec<_> = expected.into_iter().map(|(names, unread)| (names.to_owned(), unread)).collect();
             assert_eq!(pages(&late, &maps, query).await, expected, "by {limit}");
         }
         early.shutdown().await;
@@ -429,22 +440,21 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_watch_does_not_begin_with_more_history_than_there_is_room_for() {
-        let store = alone().await;
+    async fn a_watch_whose_backlog_exceeds_the_budget_is_rejected() {
+        let store = single_member_store().await;
         let (registry, maps) = (Registry::new(store.clone(), Encryption::default()), StoredResource::builtin("", "configmaps", true));
         let before = store.revision();
         for name in (0..33).map(|number| number.to_string()) {
-            let map = json!({"metadata": {"name": name}, "data": "x".repeat(HISTORY_BYTES / 32)});
+            let map = json!({"metadata": {"name": name}, "data": "x".repeat(MAX_BACKLOG_BYTES / 32)});
             registry.create(&maps, "n", &name, map, WriteOptions::default()).await.unwrap();
         }
-        for (from, refusal) in [(before, Some(410)), (before + 2, None)] {
+        for (from, error) in [(before, Some(410)), (before + 2, None)] {
             let watch = registry.watch(&maps, None, Version::Exact(from), Predicate::all()).await;
-            assert_eq!(watch.err().map(|refusal| refusal.code()), refusal, "from {from}");
+            assert_eq!(watch.err().map(|error| error.code()), error, "from {from}");
         }
-        let watch =
-            async || registry.watch(&maps, None, Version::Exact(before + 2), Predicate::all()).await.map_err(|refusal| refusal.code());
+        let watch = async || registry.watch(&maps, None, Version::Exact(before + 2), Predicate::all()).await.map_err(|error| error.code());
         let mut unread = Vec::new();
-        for _ in 0..ALL_HISTORY_BYTES / HISTORY_BYTES {
+        for _ in 0..MAX_TOTAL_BACKLOG_BYTES / MAX_BACKLOG_BYTES {
             unread.push(watch().await.unwrap());
         }
         assert_eq!(watch().await.err(), Some(410));
@@ -455,8 +465,8 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_watch_that_begins_in_history_goes_on_though_the_ring_does() {
-        let store = alone().await;
+    async fn a_watch_from_history_misses_nothing_while_the_ring_advances() {
+        let store = single_member_store().await;
         let (registry, maps) = (Registry::new(store.clone(), Encryption::default()), StoredResource::builtin("", "configmaps", true));
         let before = registry.revision(&maps, Version::Latest).await.unwrap();
         let write = async |count| {
@@ -467,46 +477,46 @@ mod tests {
         };
         write(5000).await;
         let mut watch = registry.watch(&maps, None, Version::Exact(before), Predicate::all()).await.unwrap();
-        assert_eq!(told(&mut watch, write(10).await).await.len(), 5010);
+        assert_eq!(event_kinds(&mut watch, write(10).await).await.len(), 5010);
         registry.shutdown().await;
         store.shutdown().await.unwrap();
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_change_of_what_is_forgotten_cannot_be_told() {
-        let store = alone().await;
+    async fn a_watch_expires_if_a_previous_value_is_compacted() {
+        let store = single_member_store().await;
         let (registry, maps) = (Registry::new(store.clone(), Encryption::default()), StoredResource::builtin("", "configmaps", true));
         put(&store, maps.key("n", "a"), r#"{"metadata":{"labels":{"selected":"yes"}}}"#).await;
         let revision = put(&store, maps.key("n", "a"), r#"{"metadata":{}}"#).await;
         store.compact(CompactionRequest { revision, physical: true }).await.unwrap();
         let watch = registry.watch(&maps, None, Version::Exact(revision - 1), Predicate::all()).await;
-        assert_eq!(watch.err().map(|refusal| refusal.code()), Some(410));
+        assert_eq!(watch.err().map(|error| error.code()), Some(410));
         registry.shutdown().await;
         store.shutdown().await.unwrap();
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn what_becomes_no_object_is_gone_for_all_servers() {
-        let (store, maps) = (alone().await, StoredResource::builtin("", "configmaps", true));
+    async fn a_value_that_is_not_an_object_counts_as_deleted_on_all_servers() {
+        let (store, maps) = (single_member_store().await, StoredResource::builtin("", "configmaps", true));
         let [early, late] = [(); 2].map(|()| Registry::new(store.clone(), Encryption::default()));
         let before = early.revision(&maps, Version::Latest).await.unwrap();
-        for (name, nonsense) in [("a", "garbage"), ("b", "[]")] {
+        for (name, invalid) in [("a", "garbage"), ("b", "[]")] {
             put(&store, maps.key("n", name), r#"{"metadata":{}}"#).await;
-            put(&store, maps.key("n", name), nonsense).await;
+            put(&store, maps.key("n", name), invalid).await;
         }
         for registry in [early, late] {
             assert_eq!(pages(&registry, &maps, ListQuery::default()).await, [(String::new(), None)]);
             let mut watch = registry.watch(&maps, None, Version::Exact(before), Predicate::all()).await.unwrap();
-            assert_eq!(told(&mut watch, before + 4).await, [ChangeKind::Added, ChangeKind::Deleted].repeat(2));
+            assert_eq!(event_kinds(&mut watch, before + 4).await, [ChangeKind::Added, ChangeKind::Deleted].repeat(2));
             registry.shutdown().await;
         }
         store.shutdown().await.unwrap();
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn pages_are_of_one_revision_whatever_is_written_or_compacted_between_them() {
+    async fn range_pages_share_one_revision_despite_writes_and_compaction() {
         for (compacts, later, expected) in [(false, 0, &["a1", "b1", "c1"][..]), (true, 2, &["a1 b1 c2 d2"])] {
-            let (store, mut revision) = (alone().await, 0);
+            let (store, mut revision) = (single_member_store().await, 0);
             for key in ["a", "b", "c"] {
                 revision = put(&store, key.into(), "1").await;
             }
@@ -521,7 +531,7 @@ mod tests {
                 Ok(vec![words.collect::<Vec<_>>().join(" ")])
             };
             let request = RangeRequest { key: "a".into(), range_end: "z".into(), ..RangeRequest::default() };
-            let (at, pages) = crate::pages::all(store, &request, 1, read).await.unwrap();
+            let (at, pages) = crate::range_pager::read_all(store, &request, 1, read).await.unwrap();
             assert_eq!(pages, expected);
             assert_eq!(at, revision + later);
             store.shutdown().await.unwrap();
@@ -529,13 +539,13 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_lease_is_given_up_when_it_is_gone_and_not_for_any_other_refusal() {
-        let (store, events) = (alone().await, StoredResource::builtin("", "events", true));
+    async fn a_lease_is_replaced_only_when_it_is_not_found() {
+        let (store, events) = (single_member_store().await, StoredResource::builtin("", "events", true));
         let registry = Registry::new(store.clone(), Encryption::default());
         let leases = async || store.leases().await.unwrap().leases;
         let create = async |name, bytes| {
             let event = json!({"metadata": {"name": name, "namespace": "n"}, "message": "x".repeat(bytes)});
-            registry.create(&events, "n", name, event, WriteOptions::default()).await.map(drop).map_err(|refusal| refusal.code())
+            registry.create(&events, "n", name, event, WriteOptions::default()).await.map(drop).map_err(|error| error.code())
         };
         assert_eq!([create("a", 2 << 20).await, create("b", 1).await, create("c", 2 << 20).await], [Err(413), Ok(()), Err(413)]);
         assert_eq!(leases().await.len(), 1);
@@ -546,12 +556,12 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_lease_is_shared_by_a_thousand() {
-        let (store, leases, mut handed) = (alone().await, Leases::default(), Vec::new());
+    async fn a_lease_is_shared_by_at_most_1000_writes() {
+        let (store, leases, mut granted) = (single_member_store().await, LeaseManager::default(), Vec::new());
         for _ in 0..1001 {
-            handed.push(leases.get(Duration::from_hours(1), |request| store.lease_grant(request)).await.unwrap());
+            granted.push(leases.get(Duration::from_hours(1), |request| store.lease_grant(request)).await.unwrap());
         }
-        assert_eq!(handed.chunk_by(i64::eq).map(<[_]>::len).collect::<Vec<_>>(), [1000, 1]);
+        assert_eq!(granted.chunk_by(i64::eq).map(<[_]>::len).collect::<Vec<_>>(), [1000, 1]);
         store.shutdown().await.unwrap();
     }
 }

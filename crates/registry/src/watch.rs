@@ -1,11 +1,9 @@
-//! Watching one resource: a cursor in its cache's ring.
+//! A watch of one resource: a cursor into the ring buffer of its watch cache.
 
-pub use crate::cache::{Batch, WatchEvent};
-
-use crate::cache::{Alarm, Audience, Bell, Cache, Change, ChangeKind, Position, Told};
+use crate::cache::{Batch, Cache, Change, ChangeKind, Delivery, IndexBucket, Position, ResumePoint, WatchEvent, WatcherGroup};
 use crate::error::too_old;
-use crate::list::{Narrowing, Predicate};
 use crate::object::Object;
+use crate::predicate::{IndexSelector, Predicate};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,196 +12,206 @@ use tokio::time::{Instant, sleep_until};
 use tricorn_meta::Status;
 use tricorn_store::Pacing;
 
-/// A watcher takes this many changes at once, and the rest of the last one's revision: a client that goes on behind it would miss that.
-const BATCH: usize = 256;
-/// Between two batches of a busy watch, at least.
-const GAP: Duration = Duration::from_millis(8);
+/// The most changes in a batch, except that a revision is never split: a client that resumed from that revision would miss the rest.
+const MAX_BATCH_CHANGES: usize = 256;
+/// The minimum interval between two batches of a busy watch.
+const MIN_BATCH_INTERVAL: Duration = Duration::from_millis(8);
 
-/// A watch of one resource, or of a part of it. Dropping it ends it.
+/// A watch of one resource, optionally limited to a namespace and a selector. It ends when it is dropped.
 pub struct Watch {
     cache: Arc<Cache>,
     reached: watch::Receiver<i64>,
     position: Position,
-    /// Changes from before the ring, read from the store's history.
-    history: VecDeque<Arc<Change>>,
-    /// Their share of what all watches may have, until they are told.
-    room: Option<OwnedSemaphorePermit>,
+    /// Changes from before `position` that are delivered first, mostly read from the store's history.
+    backlog: VecDeque<Arc<Change>>,
+    /// The backlog's share of the server's budget, held until the backlog is delivered.
+    backlog_permit: Option<OwnedSemaphorePermit>,
     scope: String,
     predicate: Predicate,
-    /// Those who see the same; none with a selector.
-    audience: Option<Arc<Audience>>,
-    /// Where the scope or the predicate allows it: `reached` is this bell's then, and tells only of changes that may be seen.
-    bell: Option<Arc<Bell>>,
-    /// While one who has a bell sleeps: where it goes on, in the place of `position`.
-    alarm: Option<Alarm>,
-    /// Where the watcher comes from. A cache that is behind that goes through changes which the watcher knows already.
+    /// The watchers that receive the same events. `None` with a selector.
+    group: Option<Arc<WatcherGroup>>,
+    /// Set if the scope or the predicate can be indexed. `reached` then subscribes to this bucket and fires only for changes that may match.
+    bucket: Option<Arc<IndexBucket>>,
+    /// Set while an indexed watcher is idle. It replaces `position` when the watcher wakes up.
+    resume_point: Option<ResumePoint>,
+    /// The revision that the watch starts after. If the cache is still behind it, the changes up to it are skipped.
     from: i64,
-    seen: i64,
-    pacing: Pacing,
+    /// Everything up to this revision has been delivered.
+    delivered: i64,
+    /// Delays the batches of a busy watch until a tick that all watchers share, so that they are fewer and larger.
+    coalescer: Pacing,
 }
 
 impl Watch {
     pub(crate) fn new(
         cache: Arc<Cache>,
         position: Position,
-        history: VecDeque<Arc<Change>>,
+        backlog: VecDeque<Arc<Change>>,
         scope: String,
         mut predicate: Predicate,
-        seen: i64,
+        from: i64,
     ) -> Self {
-        predicate.narrowing = predicate.narrowing.or_else(|| Narrowing::of_scope(&cache.resource().prefix, &scope).map(Arc::new));
-        let bell = predicate.narrowing.as_ref().map(|narrowing| cache.bells.join(narrowing));
-        let mut reached = bell.as_ref().map_or_else(|| cache.changes(), |bell| bell.rung.subscribe());
+        predicate.index_selector =
+            predicate.index_selector.or_else(|| IndexSelector::for_namespace(&cache.resource().prefix, &scope).map(Arc::new));
+        let bucket = predicate.index_selector.as_ref().map(|index_selector| cache.watcher_index.register(index_selector));
+        let mut reached = bucket.as_ref().map_or_else(|| cache.changes(), |bucket| bucket.notified.subscribe());
         reached.mark_changed();
-        let audience = predicate.is_all().then(|| cache.audience(&scope));
+        let group = predicate.is_all().then(|| cache.watcher_group(&scope));
         Self {
             cache,
             reached,
             position,
-            history,
-            room: None,
+            backlog,
+            backlog_permit: None,
             scope,
             predicate,
-            audience,
-            bell,
-            alarm: None,
-            from: seen,
-            seen,
-            pacing: Pacing::new(GAP),
+            group,
+            bucket,
+            resume_point: None,
+            from,
+            delivered: from,
+            coalescer: Pacing::new(MIN_BATCH_INTERVAL),
         }
     }
 
-    pub(crate) fn holding(mut self, room: OwnedSemaphorePermit) -> Self {
-        self.room = Some(room);
+    pub(crate) fn with_backlog_permit(mut self, permit: OwnedSemaphorePermit) -> Self {
+        self.backlog_permit = Some(permit);
         self
     }
 
-    /// The next events, or an empty batch when only the revision moved. An error means that the watcher was too slow and must list again.
+    /// Returns the next events, or an empty batch if only the revision advanced. After an error, such as a 410 for a slow watcher, the caller
+    /// must relist.
     pub async fn next(&mut self) -> Result<Batch, Status> {
         self.next_shared().await.map(Arc::unwrap_or_clone)
     }
 
-    /// The same for somebody who hands the events on: those who see the same are mostly told the very same batch.
+    /// Like [`Watch::next`], for a caller that only forwards the events. Watchers of one group usually get the same batch, and so share its
+    /// serialization.
     pub async fn next_shared(&mut self) -> Result<Arc<Batch>, Status> {
-        if let Some(last) = self.history.iter().take(BATCH).next_back() {
-            let take = self.history.partition_point(|change| change.revision <= last.revision);
-            let changes: Vec<_> = self.history.drain(..take).collect();
-            let batch = self.collect(&changes);
-            self.seen = batch.revision;
+        if let Some(last) = self.backlog.iter().take(MAX_BATCH_CHANGES).next_back() {
+            let take = self.backlog.partition_point(|change| change.revision <= last.revision);
+            let changes: Vec<_> = self.backlog.drain(..take).collect();
+            let batch = self.to_batch(&changes);
+            self.delivered = batch.revision;
             return Ok(Arc::new(batch));
         }
-        self.room = None;
+        self.backlog_permit = None;
         loop {
-            self.pacing.rest().await;
-            let tick = self.pacing.tick();
-            let may_be_kept = self.audience.is_some() && Instant::now() < tick;
-            if let Some(audience) = &self.audience {
-                audience.forget();
+            self.coalescer.rest().await;
+            let tick = self.coalescer.tick();
+            let may_have_cached_batch = self.group.is_some() && Instant::now() < tick;
+            if let Some(group) = &self.group {
+                group.evict_expired();
             }
             let changed = tokio::select! {
                 biased;
                 changed = self.reached.changed() => changed,
-                () = sleep_until(tick), if may_be_kept => continue,
+                () = sleep_until(tick), if may_have_cached_batch => continue,
             };
             if changed.is_err() {
                 return Err(Status::service_unavailable("the server is shutting down".to_owned()));
             }
             let reached = *self.reached.borrow_and_update();
-            self.wake_up();
-            let Told { batch, next, more } = self.told(reached)?;
+            self.resume();
+            let Delivery { batch, next, more } = self.next_delivery(reached)?;
             self.position = next;
-            self.fall_asleep();
-            // Others may have been told this before the cache came so far.
+            self.go_idle();
+            // A shared batch may have been built before the cache reached this revision.
             if more || batch.revision < reached {
                 self.reached.mark_changed();
             }
             if !batch.events.is_empty() && !more {
-                self.pacing.sent(batch.events.len(), self.mates());
+                self.coalescer.sent(batch.events.len(), self.peer_count());
             }
-            if batch.revision > self.seen || !batch.events.is_empty() {
-                self.seen = batch.revision;
+            if batch.revision > self.delivered || !batch.events.is_empty() {
+                self.delivered = batch.revision;
                 return Ok(batch);
             }
         }
     }
 
-    /// Asks the store how far it has come; the answer shows in [`Watch::seen`].
+    /// Requests a progress notification from the store. Its effect shows in [`Watch::delivered_revision`].
+    // RENAME: request_progress
     pub fn want_progress(&self) {
-        self.cache.want_progress();
+        self.cache.request_progress();
     }
 
-    /// Waits until there is nothing more to hear of up to `revision`, but for what has not been asked for yet.
+    /// Waits until the watch cache has reached `revision`. Events up to it may still be waiting for [`Watch::next`].
+    // RENAME: wait_for_cache
     pub async fn await_cache(&self, revision: i64) -> Result<(), Status> {
         self.cache.wait_for(revision).await
     }
 
-    /// The revision up to which everything has been told, as long as somebody asks for the next events.
+    /// The revision up to which all events have been delivered. It advances only while the caller keeps polling for events.
+    // RENAME: delivered_revision
     pub fn seen(&self) -> i64 {
-        let Some(alarm) = &self.alarm else { return self.seen };
+        let Some(resume_point) = &self.resume_point else { return self.delivered };
         let state = self.cache.state.read();
-        if alarm.get().is_none() { self.seen.max(state.revision()) } else { self.seen }
+        if resume_point.get().is_none() { self.delivered.max(state.revision()) } else { self.delivered }
     }
 
-    /// Goes past what has been slept through.
-    fn wake_up(&mut self) {
-        if let Some(alarm) = self.alarm.take() {
+    /// Skips the changes that did not concern this indexed watcher while it was idle.
+    fn resume(&mut self) {
+        if let Some(resume_point) = self.resume_point.take() {
             let state = self.cache.state.read();
-            self.position = alarm.get().copied().unwrap_or(state.end());
+            self.position = resume_point.get().copied().unwrap_or(state.end());
         }
     }
 
-    /// Leaves it to the bell to say where to go on. Who has not seen all yet looks again, since no bell may ring before the ring has moved past it.
-    fn fall_asleep(&mut self) {
-        let Some(bell) = &self.bell else { return };
-        self.alarm = bell.alarm(&self.cache.state.read(), self.position);
-        if self.alarm.is_none() {
+    /// Lets the watcher index track where this watcher resumes. A watcher that has not caught up polls again instead, because the ring buffer
+    /// could drop its position before the next notification.
+    fn go_idle(&mut self) {
+        let Some(bucket) = &self.bucket else { return };
+        self.resume_point = bucket.resume_point(&self.cache.state.read(), self.position);
+        if self.resume_point.is_none() {
             self.reached.mark_changed();
         }
     }
 
-    /// How many are woken together with this one.
-    fn mates(&self) -> usize {
-        self.bell.as_ref().map_or_else(|| self.cache.watches(), |bell| bell.rung.receiver_count())
+    /// The number of watchers that are woken with this one.
+    fn peer_count(&self) -> usize {
+        self.bucket.as_ref().map_or_else(|| self.cache.subscriber_count(), |bucket| bucket.notified.receiver_count())
     }
 
-    /// What has happened behind the watcher's place, of which the cache says that it has `reached` a revision.
-    fn told(&self, reached: i64) -> Result<Told, Status> {
-        match &self.audience {
-            // Who is alone has nobody to share with.
-            Some(audience) if Arc::strong_count(audience) > 1 && self.is_all_news() => {
-                audience.tell(self.position, || self.pacing.next_tick(self.mates()), || self.gather(reached))
+    /// Returns the next batch from `position` on. `reached` is the revision that the cache last reported.
+    fn next_delivery(&self, reached: i64) -> Result<Delivery, Status> {
+        match &self.group {
+            // The only member of a group has no one to share with.
+            Some(group) if Arc::strong_count(group) > 1 && self.can_share_batches() => {
+                group.get_or_build(self.position, || self.coalescer.next_tick(self.peer_count()), || self.build_delivery(reached))
             }
-            _ => self.gather(reached),
+            _ => self.build_delivery(reached),
         }
     }
 
-    /// Whether the watcher knows nothing of what lies behind its place. One that came from ahead of the cache does.
-    fn is_all_news(&self) -> bool {
+    /// Whether no change from `position` on must be skipped. A watcher that started ahead of the cache skips some, so it cannot share batches.
+    fn can_share_batches(&self) -> bool {
         let next = || Some(self.cache.state.read().all_from(self.position)?.next()?.revision);
-        self.seen > self.from || next().is_some_and(|next| next > self.from)
+        self.delivered > self.from || next().is_some_and(|next| next > self.from)
     }
 
-    fn gather(&self, reached: i64) -> Result<Told, Status> {
+    fn build_delivery(&self, reached: i64) -> Result<Delivery, Status> {
         let state = self.cache.state.read();
-        let changes = state.changes_from(self.position, BATCH).ok_or_else(|| too_old(self.seen, state.complete_since()))?;
+        let changes =
+            state.changes_from(self.position, MAX_BATCH_CHANGES).ok_or_else(|| too_old(self.delivered, state.complete_since()))?;
         let next = self.position + changes.len() as u64;
         let more = next < state.end();
         drop(state);
-        let mut batch = self.collect(&changes);
+        let mut batch = self.to_batch(&changes);
         if !more {
             batch.revision = batch.revision.max(reached);
         }
-        Ok(Told { batch: Arc::new(batch), next, more })
+        Ok(Delivery { batch: Arc::new(batch), next, more })
     }
 
-    /// What the watcher is told of these changes, which are the next ones.
-    fn collect(&self, changes: &[Arc<Change>]) -> Batch {
+    /// Filters the watcher's next `changes` into a batch.
+    fn to_batch(&self, changes: &[Arc<Change>]) -> Batch {
         let mut events = Vec::with_capacity(changes.len());
-        let mut revision = self.seen;
+        let mut revision = self.delivered;
         for change in changes {
             revision = revision.max(change.revision);
             if change.revision > self.from && change.object.key().starts_with(&self.scope) {
-                events.extend(seen_through(change, &self.predicate));
+                events.extend(event_for(change, &self.predicate));
             }
         }
         Batch::new(events, revision)
@@ -212,25 +220,25 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        if let (Some(narrowing), Some(bell)) = (&self.predicate.narrowing, self.bell.take()) {
-            self.cache.bells.leave(narrowing, bell);
+        if let (Some(index_selector), Some(bucket)) = (&self.predicate.index_selector, self.bucket.take()) {
+            self.cache.watcher_index.unregister(index_selector, bucket);
         }
     }
 }
 
-/// What a watcher that only sees objects which match is told of a change.
-fn seen_through(change: &Change, predicate: &Predicate) -> Option<WatchEvent> {
-    let seen_as = |kind: ChangeKind, object: &Arc<Object>| WatchEvent { kind, object: object.clone() };
+/// The event for a change, given the watcher's selector. An object that starts or stops matching appears as added or deleted.
+fn event_for(change: &Change, predicate: &Predicate) -> Option<WatchEvent> {
+    let event = |kind: ChangeKind, object: &Arc<Object>| WatchEvent { kind, object: object.clone() };
     let after = change.kind != ChangeKind::Deleted && predicate.matches(&change.object);
     let before = change.previous.as_ref().is_some_and(|previous| predicate.matches(previous));
     match (before, after) {
         (false, false) => None,
-        (true, true) => Some(seen_as(change.kind, &change.object)),
-        (false, true) => Some(seen_as(ChangeKind::Added, &change.object)),
-        (true, false) if change.kind == ChangeKind::Deleted => Some(seen_as(change.kind, &change.object)),
+        (true, true) => Some(event(change.kind, &change.object)),
+        (false, true) => Some(event(ChangeKind::Added, &change.object)),
+        (true, false) if change.kind == ChangeKind::Deleted => Some(event(change.kind, &change.object)),
         (true, false) => {
-            let last = change.previous.as_ref()?.at(change.revision).ok()?;
-            Some(seen_as(ChangeKind::Deleted, &Arc::new(last)))
+            let last = change.previous.as_ref()?.with_revision(change.revision).ok()?;
+            Some(event(ChangeKind::Deleted, &Arc::new(last)))
         }
     }
 }
@@ -246,21 +254,21 @@ mod tests {
     /// A cache of ConfigMaps at revision 1.
     fn cache() -> Arc<Cache> {
         let cache = Arc::new(Cache::new(StoredResource::builtin("", "configmaps", true)));
-        cache.change(|state| state.fill(1, Vec::new()));
+        cache.modify(|state| state.replace(1, Vec::new()));
         cache
     }
 
-    /// Writes an object, by its namespace and name.
+    /// Writes the object at `path`, which is `namespace/name`.
     fn write(cache: &Cache, path: &str, revision: i64) {
         let key = format!("{}{path}", cache.resource().prefix);
         let object = Object::decode(key.into(), br#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{}}"#, revision).unwrap();
-        cache.change(|state| {
+        cache.modify(|state| {
             state.put(Arc::new(object));
             state.advance(revision);
         });
     }
 
-    /// A watch from where the cache is, by a client that knows everything up to `seen`.
+    /// A watch from the end of the ring buffer, by a client that has seen everything up to `seen`.
     fn watch(cache: &Arc<Cache>, namespace: Option<&str>, predicate: &Predicate, seen: i64) -> Watch {
         let (position, scope) = (cache.state.read().end(), cache.resource().scope(namespace));
         Watch::new(cache.clone(), position, VecDeque::new(), scope, predicate.clone(), seen)
@@ -271,7 +279,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_stands_at_the_same_place_is_told_the_same_until_the_next_tick() {
+    async fn watchers_at_the_same_position_share_a_batch_until_the_next_tick() {
         let cache = cache();
         let [mut prompt, mut late] = [(), ()].map(|()| watch(&cache, Some("n"), &Predicate::all(), 1));
         write(&cache, "n/a", 2);
@@ -279,17 +287,17 @@ mod tests {
             assert_eq!(revisions(&watch.next_shared().await.unwrap()), [2]);
         }
 
-        // What comes between the two is for the next batch.
+        // A change between the two calls goes into the next batch.
         write(&cache, "n/a", 3);
-        let told = prompt.next_shared().await.unwrap();
+        let received = prompt.next_shared().await.unwrap();
         write(&cache, "n/a", 4);
-        assert!(Arc::ptr_eq(&told, &late.next_shared().await.unwrap()));
-        assert_eq!((revisions(&told), told.revision), (vec![3], 3));
-        let told = late.next_shared().await.unwrap();
-        assert!(Arc::ptr_eq(&told, &prompt.next_shared().await.unwrap()));
-        assert_eq!(revisions(&told), [4]);
+        assert!(Arc::ptr_eq(&received, &late.next_shared().await.unwrap()));
+        assert_eq!((revisions(&received), received.revision), (vec![3], 3));
+        let received = late.next_shared().await.unwrap();
+        assert!(Arc::ptr_eq(&received, &prompt.next_shared().await.unwrap()));
+        assert_eq!(revisions(&received), [4]);
 
-        // Who misses a tick is told everything at the next one.
+        // A watcher that misses a tick gets everything at the next one.
         write(&cache, "n/a", 5);
         assert_eq!(revisions(&prompt.next_shared().await.unwrap()), [5]);
         tokio::time::advance(Duration::from_millis(100)).await;
@@ -299,45 +307,46 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_told_is_kept_until_the_next_tick_though_nothing_follows() {
+    async fn shared_batches_are_freed_at_the_next_tick_without_further_changes() {
         let cache = cache();
-        let mut watches = [(), ()].map(|()| watch(&cache, None, &Predicate::all(), 1));
-        let mut told = Vec::new();
+        let mut watchers = [(), ()].map(|()| watch(&cache, None, &Predicate::all(), 1));
+        let mut received = Vec::new();
         for revision in [2, 3] {
             write(&cache, "n/a", revision);
-            for watch in &mut watches {
-                told.push(Arc::downgrade(&watch.next_shared().await.unwrap()));
+            for watch in &mut watchers {
+                received.push(Arc::downgrade(&watch.next_shared().await.unwrap()));
             }
         }
-        let held = || told.iter().map(Weak::strong_count).collect::<Vec<_>>();
+        let held = || received.iter().map(Weak::strong_count).collect::<Vec<_>>();
         assert_eq!(held(), [1; 4]);
-        assert!(tokio::time::timeout(Duration::from_secs(1), watches[0].next()).await.is_err());
+        assert!(tokio::time::timeout(Duration::from_secs(1), watchers[0].next()).await.is_err());
         assert_eq!(held(), [0, 0, 0, 0]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_is_told_what_it_sees() {
+    async fn each_watcher_gets_the_events_of_its_scope_and_selector() {
         let cache = cache();
         let selected = Predicate::new(|object| object.key().ends_with("/b"));
-        let sights =
+        let selections =
             [(Some("n"), Predicate::all(), vec![0_i64, 1]), (None, Predicate::all(), vec![0, 1, 2]), (Some("n"), selected, vec![1])];
-        // Each twice, so that there is somebody to share with.
-        let twice = sights.iter().chain(&sights);
-        let mut watches: Vec<_> = twice.map(|(namespace, predicate, sees)| (watch(&cache, *namespace, predicate, 1), sees)).collect();
+        // Two of each, so that batches are shared.
+        let twice = selections.iter().chain(&selections);
+        let mut watchers: Vec<_> =
+            twice.map(|(namespace, predicate, expected_offsets)| (watch(&cache, *namespace, predicate, 1), expected_offsets)).collect();
         for round in [10_i64, 20, 30] {
             for (revision, path) in (round..).zip(["n/a", "n/b", "m/b"]) {
                 write(&cache, path, revision);
             }
-            for (watch, sees) in &mut watches {
-                let expected: Vec<i64> = sees.iter().map(|nth| round + nth).collect();
-                let told = watch.next_shared().await.unwrap();
-                assert_eq!((revisions(&told), told.revision), (expected, round + 2));
+            for (watch, expected_offsets) in &mut watchers {
+                let expected: Vec<i64> = expected_offsets.iter().map(|nth| round + nth).collect();
+                let received = watch.next_shared().await.unwrap();
+                assert_eq!((revisions(&received), received.revision), (expected, round + 2));
             }
         }
     }
 
-    /// Writes an object on a node, or deletes it.
-    fn place(state: &mut State, name: &str, node: Option<&str>, revision: i64) {
+    /// Writes an object with a `node` label, or deletes it if `node` is `None`.
+    fn assign(state: &mut State, name: &str, node: Option<&str>, revision: i64) {
         let key = format!("/registry/configmaps/n/{name}");
         let text = serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"labels": {"node": node}}}).to_string();
         match node {
@@ -347,62 +356,62 @@ mod tests {
         state.advance(revision);
     }
 
-    /// What is on a node: for a watcher without a bell, and for one with.
+    /// Selects the objects of a node: once without and once with the watcher index.
     fn on_node(node: &'static str) -> [Predicate; 2] {
         let plain = Predicate::new(move |object| object.label("node") == Some(node));
         [plain.clone(), plain.only_where("node".into(), |object| object.label("node").unwrap_or_default(), node.into())]
     }
 
-    /// All that there is to be told.
-    async fn drained(watch: &mut Watch) -> Result<Vec<(ChangeKind, i64)>, Status> {
-        let mut told = Vec::new();
+    /// Receives all pending events.
+    async fn receive_all(watch: &mut Watch) -> Result<Vec<(ChangeKind, i64)>, Status> {
+        let mut received = Vec::new();
         while let Ok(batch) = tokio::time::timeout(Duration::from_secs(1), watch.next()).await {
-            told.extend(batch?.events.iter().map(|event| (event.kind, event.object.revision())));
+            received.extend(batch?.events.iter().map(|event| (event.kind, event.object.revision())));
         }
-        Ok(told)
+        Ok(received)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_has_a_bell_is_told_what_others_are() {
+    async fn an_indexed_watcher_gets_the_same_events_as_a_plain_one() {
         let cache = cache();
-        let [mut plain, mut belled] = on_node("a").map(|predicate| watch(&cache, None, &predicate, 1));
+        let [mut plain, mut indexed] = on_node("a").map(|predicate| watch(&cache, None, &predicate, 1));
         let mut revision = 1;
-        for at_once in [1, 1, 2, 1, 7, 3 * BATCH, 1, 1, 5] {
+        for at_once in [1, 1, 2, 1, 7, 3 * MAX_BATCH_CHANGES, 1, 1, 5] {
             for _ in 0..at_once {
                 revision += 1;
-                // Three objects, each of which comes, stays, moves and goes in its turn.
+                // Three objects are created, updated, moved and deleted in turn.
                 let node = [Some("a"), Some("b"), None, Some("a"), Some("a"), Some("c"), None][revision as usize % 7];
-                cache.change(|state| place(state, &format!("o{}", revision % 3), node, revision));
+                cache.modify(|state| assign(state, &format!("o{}", revision % 3), node, revision));
             }
-            assert!(belled.seen() == revision || belled.reached.has_changed().unwrap());
-            assert_eq!(drained(&mut belled).await.unwrap(), drained(&mut plain).await.unwrap());
-            assert_eq!((belled.seen(), plain.seen()), (revision, revision));
+            assert!(indexed.seen() == revision || indexed.reached.has_changed().unwrap());
+            assert_eq!(receive_all(&mut indexed).await.unwrap(), receive_all(&mut plain).await.unwrap());
+            assert_eq!((indexed.seen(), plain.seen()), (revision, revision));
         }
-        drop(belled);
-        assert_eq!(format!("{:?}", cache.bells), "[]");
+        drop(indexed);
+        assert_eq!(format!("{:?}", cache.watcher_index), "[]");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_has_a_bell_sleeps_through_more_than_the_ring_holds_unless_it_comes_at_once() {
+    async fn an_idle_indexed_watcher_survives_ring_overflow_unless_one_update_overflows() {
         let cache = cache();
-        let [_, mut belled] = on_node("a").map(|predicate| watch(&cache, None, &predicate, 1));
-        assert_eq!(drained(&mut belled).await.unwrap(), []);
-        (2..5000).for_each(|revision| cache.change(|state| place(state, "other", Some("b"), revision)));
-        assert!(!belled.reached.has_changed().unwrap());
-        assert_eq!(belled.seen(), 4999);
-        cache.change(|state| place(state, "own", Some("a"), 5000));
-        assert_eq!(belled.seen(), 1, "no bookmark goes past what has not been told");
-        assert_eq!(drained(&mut belled).await.unwrap(), [(ChangeKind::Added, 5000)]);
+        let [_, mut indexed] = on_node("a").map(|predicate| watch(&cache, None, &predicate, 1));
+        assert_eq!(receive_all(&mut indexed).await.unwrap(), []);
+        (2..5000).for_each(|revision| cache.modify(|state| assign(state, "other", Some("b"), revision)));
+        assert!(!indexed.reached.has_changed().unwrap());
+        assert_eq!(indexed.seen(), 4999);
+        cache.modify(|state| assign(state, "own", Some("a"), 5000));
+        assert_eq!(indexed.seen(), 1, "a bookmark must not pass an undelivered event");
+        assert_eq!(receive_all(&mut indexed).await.unwrap(), [(ChangeKind::Added, 5000)]);
 
-        cache.change(|state| {
-            place(state, "own", None, 5001);
-            (5002..10_000).for_each(|revision| place(state, "other", Some("b"), revision));
+        cache.modify(|state| {
+            assign(state, "own", None, 5001);
+            (5002..10_000).for_each(|revision| assign(state, "other", Some("b"), revision));
         });
-        assert_eq!(drained(&mut belled).await.unwrap_err().code(), 410);
+        assert_eq!(receive_all(&mut indexed).await.unwrap_err().code(), 410);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn those_of_a_namespace_share_what_they_are_told_and_sleep_through_the_rest() {
+    async fn watchers_of_a_namespace_share_batches_and_are_not_woken_for_others() {
         let cache = cache();
         let [mut prompt, mut late] = [(), ()].map(|()| watch(&cache, Some("n"), &Predicate::all(), 1));
         write(&cache, "n/a", 2);
@@ -411,24 +420,24 @@ mod tests {
         }
         write(&cache, "m/a", 3);
         write(&cache, "n/a", 4);
-        let told = prompt.next_shared().await.unwrap();
-        // It rings no bell, and is behind what the late one is told.
+        let received = prompt.next_shared().await.unwrap();
+        // This wakes no watcher, and comes after the batch that the late watcher gets.
         write(&cache, "m/a", 5);
-        assert!(Arc::ptr_eq(&told, &late.next_shared().await.unwrap()));
-        assert_eq!(revisions(&told), [4]);
-        assert_eq!(drained(&mut late).await.unwrap(), []);
+        assert!(Arc::ptr_eq(&received, &late.next_shared().await.unwrap()));
+        assert_eq!(revisions(&received), [4]);
+        assert_eq!(receive_all(&mut late).await.unwrap(), []);
 
         (6..5000).for_each(|revision| write(&cache, "m/a", revision));
         assert!([&prompt, &late].iter().all(|watch| !watch.reached.has_changed().unwrap() && watch.seen() == 4999));
         drop(prompt);
         write(&cache, "n/a", 5000);
-        assert_eq!(drained(&mut late).await.unwrap(), [(ChangeKind::Modified, 5000)]);
+        assert_eq!(receive_all(&mut late).await.unwrap(), [(ChangeKind::Modified, 5000)]);
         drop(late);
-        assert_eq!(format!("{:?}", cache.bells), "[]");
+        assert_eq!(format!("{:?}", cache.watcher_index), "[]");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_knows_more_than_the_cache_is_not_told_it_again() {
+    async fn a_watcher_ahead_of_the_cache_gets_no_duplicates() {
         let cache = cache();
         let mut others = [(), ()].map(|()| watch(&cache, None, &Predicate::all(), 1));
         write(&cache, "n/a", 2);
@@ -444,33 +453,33 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_burst_is_told_whole_and_in_order() {
+    async fn a_burst_is_delivered_completely_and_in_order() {
         let cache = cache();
-        let mut watches = [(), ()].map(|()| watch(&cache, None, &Predicate::all(), 1));
-        let last = 2 * BATCH as i64 + 10;
+        let mut watchers = [(), ()].map(|()| watch(&cache, None, &Predicate::all(), 1));
+        let last = 2 * MAX_BATCH_CHANGES as i64 + 10;
         (2..=last).for_each(|revision| write(&cache, "n/a", revision));
-        for watch in &mut watches {
-            let mut told = Vec::new();
-            while told.last() != Some(&last) {
-                told.extend(revisions(&watch.next().await.unwrap()));
+        for watch in &mut watchers {
+            let mut received = Vec::new();
+            while received.last() != Some(&last) {
+                received.extend(revisions(&watch.next().await.unwrap()));
             }
-            assert!(told.into_iter().eq(2..=last));
+            assert!(received.into_iter().eq(2..=last));
         }
-        // Who fell out of the ring has to list again.
+        // A watcher that falls behind the ring buffer must relist.
         (0..10_000).for_each(|more| write(&cache, "n/a", last + 1 + more));
-        let refusal = watches[0].next().await.unwrap_err();
+        let error = watchers[0].next().await.unwrap_err();
         let oldest = cache.state.read().complete_since();
-        assert_eq!((refusal.code(), refusal.message()), (410, format!("too old resource version: {last} ({oldest})").as_str()));
+        assert_eq!((error.code(), error.message()), (410, format!("too old resource version: {last} ({oldest})").as_str()));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_watches_while_the_cache_is_filled_anew_is_told_to_list() {
+    async fn a_relist_of_the_cache_ends_watches_with_410() {
         for namespace in [None, Some("n")] {
             let cache = cache();
             let mut watch = watch(&cache, namespace, &Predicate::all(), 1);
-            assert!(tokio::time::timeout(GAP, watch.next()).await.is_err(), "it sleeps");
-            cache.change(|state| state.fill(9, Vec::new()));
-            assert_eq!(tokio::time::timeout(GAP, watch.next()).await.unwrap().unwrap_err().code(), 410, "{namespace:?}");
+            assert!(tokio::time::timeout(MIN_BATCH_INTERVAL, watch.next()).await.is_err(), "the watch should be idle");
+            cache.modify(|state| state.replace(9, Vec::new()));
+            assert_eq!(tokio::time::timeout(MIN_BATCH_INTERVAL, watch.next()).await.unwrap().unwrap_err().code(), 410, "{namespace:?}");
         }
     }
 }

@@ -1,9 +1,9 @@
-//! Changing objects without losing anybody else's change: every write is one store transaction that holds only if the object is still what it
-//! was when the change was made.
+//! Writes with optimistic concurrency. Each write is one store transaction, with the precondition that the object is unchanged since it was
+//! read.
 
-use crate::beside::{Beside, unchanged};
-use crate::codec;
+use crate::codec::{encode_checked, encode_error};
 use crate::error::write_error;
+use crate::extra_ops::{Beside, unchanged};
 use crate::keys::StoredResource;
 use crate::object::Object;
 use crate::registry::Registry;
@@ -14,44 +14,47 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
-use tricorn_meta::{Status, json};
+use tricorn_meta::Status;
 use tricorn_proto::etcdserverpb::request_op::Request;
 use tricorn_proto::etcdserverpb::response_op::Response;
 use tricorn_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse};
 use tricorn_proto::mvccpb::KeyValue;
 
-/// A change is tried again for so long while others keep changing the object. Of all who try at once one wins, so no number of attempts is enough.
-const CONTENTION: Duration = Duration::from_secs(30);
+/// How long a write is retried on conflicts. The limit is a time: each round has only one winner, so no fixed number of attempts is enough.
+const CONFLICT_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How a write is made.
+/// The options of a write.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WriteOptions {
-    /// The write happens in this term of the leader or not at all.
+    /// A Raft term. The write commits in this term or not at all.
     pub fence: Option<u64>,
-    /// Everything is done but the write itself.
+    /// Do everything except the write itself.
     pub dry_run: bool,
 }
 
-/// What a change wants with the current object.
+/// What the callback of [`Registry::guaranteed_update`] wants done with the object.
 #[derive(Debug)]
+// RENAME: UpdateAction
 pub enum Step {
-    /// Write this.
+    /// Replace the object.
     Put(Value),
-    /// Write this, and in the same transaction something else.
+    /// Replace the object, in one transaction with extra operations.
+    // RENAME: PutWithExtraOps
     PutBeside(Value, Beside),
     /// Delete the object.
     Delete,
-    /// Leave it as it is.
+    /// Leave the object unchanged.
     Keep,
 }
 
-/// The outcome of one conditional write.
-enum Attempt {
-    Done(i64),
-    /// Somebody was faster; the object as it is now.
-    Lost(Option<KeyValue>),
-    /// The object is what it was, and what the write depends on beside it is not, such as its lease. It can be read anew.
-    LostBeside,
+/// The outcome of one write transaction.
+enum TxnOutcome {
+    /// Committed at this revision.
+    Committed(i64),
+    /// Another write came first. Holds the key's current value, if it still exists.
+    Conflict(Option<KeyValue>),
+    /// The object is unchanged, but an extra precondition failed or the lease is gone. The write can be prepared again.
+    PreconditionFailed,
 }
 
 impl Registry {
@@ -67,7 +70,8 @@ impl Registry {
         self.create_beside(resource, namespace, name, &value, options, || async { Ok(Beside::default()) }).await
     }
 
-    /// Stores a new object in one transaction with what `beside` says. It is called again when what it was made of has changed meanwhile.
+    /// Stores a new object in one transaction with the result of `extra_ops`, which is called again whenever one of its preconditions fails.
+    // RENAME: create_with_extra_ops
     pub async fn create_beside<F, Fut>(
         &self,
         resource: &StoredResource,
@@ -75,49 +79,51 @@ impl Registry {
         name: &str,
         value: &Value,
         options: WriteOptions,
-        mut beside: F,
+        mut extra_ops: F,
     ) -> Result<Arc<Object>, Status>
     where
         F: FnMut() -> Fut + Send,
         Fut: Future<Output = Result<Beside, Status>> + Send,
     {
         let key = resource.key(namespace, name);
-        self.started_cache(resource).map_or(Ok(()), |cache| cache.check())?;
-        let stored = encode(&key, value)?;
+        self.started_cache(resource).map_or(Ok(()), |cache| cache.check_decryptable())?;
+        let stored = encode_checked(&key, value)?;
         if options.dry_run {
-            beside().await?;
+            extra_ops().await?;
             if self.read(resource, namespace, name).await.is_ok() {
                 return Err(Status::already_exists(&resource.group, &resource.plural, name));
             }
-            return Object::unstored(value.clone()).map(Arc::new).map_err(|error| unreadable(&key, &error));
+            return Object::unstored(value.clone()).map(Arc::new).map_err(|error| encode_error(&key, &error));
         }
-        // Since the first loss: before that it may have waited for its turn.
-        let mut lost_at: Option<Instant> = None;
-        while lost_at.is_none_or(|first| first.elapsed() < CONTENTION) {
-            let mut beside = beside().await?;
-            if lost_at.is_some() {
-                beside.relent();
+        // The timeout starts at the first failure, because `extra_ops` may wait for a lock before that.
+        let mut first_failure: Option<Instant> = None;
+        while first_failure.is_none_or(|first| first.elapsed() < CONFLICT_RETRY_TIMEOUT) {
+            let mut extra_ops = extra_ops().await?;
+            if first_failure.is_some() {
+                extra_ops.relax_for_retry();
             }
             let lease = self.lease(resource).await?;
-            match self.write(resource, &key, 0, Some((stored.clone(), lease)), &beside, options).await? {
-                Attempt::Done(revision) => return written(&key, value, &stored, revision),
-                Attempt::Lost(_) => return Err(Status::already_exists(&resource.group, &resource.plural, name)),
-                Attempt::LostBeside => lost_at = lost_at.or(Some(Instant::now())),
+            match self.write(resource, &key, 0, Some((stored.clone(), lease)), &extra_ops, options).await? {
+                TxnOutcome::Committed(revision) => return written_object(&key, value, &stored, revision),
+                TxnOutcome::Conflict(_) => return Err(Status::already_exists(&resource.group, &resource.plural, name)),
+                TxnOutcome::PreconditionFailed => first_failure = first_failure.or(Some(Instant::now())),
             }
         }
-        Err(contended(resource, name))
+        Err(too_many_conflicts(resource, name))
     }
 
-    /// Changes an object: `change` is handed the current one and says what to do. It is called again with a newer one when somebody else was faster,
-    /// and when it refuses what turns out not to have been the newest. The answer is the object as it is after the change; after a deletion, its last
-    /// form with the revision of the deletion.
+    /// Updates or deletes an object, and retries on conflicts.
+    ///
+    /// `try_update` gets the current object and decides what to do. It is called again with a newer object after a conflict, or if it failed on
+    /// an object that was stale. Returns the updated object or, after a deletion, its last state with the revision of the deletion.
+    // RENAME: guaranteed_update
     pub async fn update<F, Fut>(
         &self,
         resource: &StoredResource,
         namespace: &str,
         name: &str,
         options: WriteOptions,
-        mut change: F,
+        mut try_update: F,
     ) -> Result<Arc<Object>, Status>
     where
         F: FnMut(Arc<Object>) -> Fut + Send,
@@ -125,79 +131,80 @@ impl Registry {
     {
         let key = resource.key(namespace, name);
         let cache = self.cache(resource);
-        cache.check()?;
-        // Only a write finds out whether the cache had the newest.
+        cache.check_decryptable()?;
+        // Start from the cached object. A real write detects a stale one through its precondition, but a dry run would not.
         let cached = if cache.is_ready() && !options.dry_run { cache.get(&key) } else { None };
-        let mut newest = cached.is_none();
+        let mut is_fresh = cached.is_none();
         let mut current = match cached {
             Some(object) => object,
             None => self.read(resource, namespace, name).await?,
         };
-        let (begun, mut has_lost_beside) = (Instant::now(), false);
-        while begun.elapsed() < CONTENTION {
-            current = Arc::new(current.apart());
-            let mut step = match change(current.clone()).await {
-                Ok(step) => step,
-                // What was refused may not have been the newest.
-                Err(refusal) if !newest => {
+        let (start, mut precondition_failed) = (Instant::now(), false);
+        while start.elapsed() < CONFLICT_RETRY_TIMEOUT {
+            current = Arc::new(current.copy_for_update());
+            let mut action = match try_update(current.clone()).await {
+                Ok(action) => action,
+                // The error may be due to a stale object.
+                Err(error) if !is_fresh => {
                     let fresh = self.read(resource, namespace, name).await?;
-                    newest = true;
+                    is_fresh = true;
                     if fresh.revision() == current.revision() {
-                        return Err(refusal);
+                        return Err(error);
                     }
                     current = fresh;
                     continue;
                 }
-                Err(refusal) => return Err(refusal),
+                Err(error) => return Err(error),
             };
-            if has_lost_beside && let Step::PutBeside(_, beside) = &mut step {
-                beside.relent();
+            if precondition_failed && let Step::PutBeside(_, extra_ops) = &mut action {
+                extra_ops.relax_for_retry();
             }
-            match self.step(resource, &key, &current, step, options, newest).await? {
+            match self.apply_action(resource, &key, &current, action, options, is_fresh).await? {
                 Ok(object) => return Ok(object),
                 Err(Some(object)) => {
-                    has_lost_beside |= object.revision() == current.revision();
+                    precondition_failed |= object.revision() == current.revision();
                     current = object;
-                    newest = true;
+                    is_fresh = true;
                 }
                 Err(None) => return Err(Status::not_found(&resource.group, &resource.plural, name)),
             }
         }
-        Err(contended(resource, name))
+        Err(too_many_conflicts(resource, name))
     }
 
-    /// Does one step; the inner error is the object that is there instead of `current`.
-    async fn step(
+    /// Executes one action. The inner `Err` asks for a retry and holds the current object, or `None` if that was deleted.
+    async fn apply_action(
         &self,
         resource: &StoredResource,
         key: &str,
         current: &Arc<Object>,
-        step: Step,
+        action: Step,
         options: WriteOptions,
-        newest: bool,
+        is_fresh: bool,
     ) -> Result<Result<Arc<Object>, Option<Arc<Object>>>, Status> {
-        let lost = async |kv: Option<KeyValue>| match kv {
-            Some(kv) => self.reader(resource).one(&kv).await.map(Err),
+        let conflict = async |kv: Option<KeyValue>| match kv {
+            Some(kv) => self.decoder(resource).decode(&kv).await.map(Err),
             None => Ok(Err(None)),
         };
-        let (put, beside) = match step {
-            Step::Keep if newest && !self.encryption().concerns(resource) => return Ok(Ok(current.clone())),
-            // What is answered must be the newest. And to write an object as it is, is how it comes under a new key.
+        let (put, extra_ops) = match action {
+            Step::Keep if is_fresh && !self.encryption().applies_to(resource) => return Ok(Ok(current.clone())),
+            // Check that the object is not stale. A no-op update also rewrites an object under the current encryption key, which key rotation
+            // relies on.
             Step::Keep => match self.read_key(key).await? {
                 Some(kv) if kv.mod_revision == current.revision() => match self.encryption().is_current(resource, &kv.value) {
                     true => return Ok(Ok(current.clone())),
                     false => (Some(Arc::unwrap_or_clone(current.glance())), Beside::default()),
                 },
-                other => return lost(other).await,
+                other => return conflict(other).await,
             },
             Step::Put(value) => (Some(value), Beside::default()),
-            Step::PutBeside(value, beside) => (Some(value), beside),
+            Step::PutBeside(value, extra_ops) => (Some(value), extra_ops),
             Step::Delete => (None, Beside::default()),
         };
-        let stored = put.as_ref().map(|value| encode(key, value)).transpose()?;
+        let stored = put.as_ref().map(|value| encode_checked(key, value)).transpose()?;
         let done = |revision| match put.as_ref().zip(stored.as_ref()) {
-            Some((value, stored)) => written(key, value, stored, revision),
-            None => current.at(revision).map(Arc::new).map_err(|error| unreadable(key, &error)),
+            Some((value, stored)) => written_object(key, value, stored, revision),
+            None => current.with_revision(revision).map(Arc::new).map_err(|error| encode_error(key, &error)),
         };
         if options.dry_run {
             return if stored.is_some() { done(current.revision()).map(Ok) } else { Ok(Ok(current.clone())) };
@@ -206,10 +213,10 @@ impl Registry {
             Some(stored) => Some((stored.clone(), self.lease(resource).await?)),
             None => None,
         };
-        match self.write(resource, key, current.revision(), put, &beside, options).await? {
-            Attempt::Done(revision) => done(revision).map(Ok),
-            Attempt::Lost(kv) => lost(kv).await,
-            Attempt::LostBeside => Ok(Err(Some(current.clone()))),
+        match self.write(resource, key, current.revision(), put, &extra_ops, options).await? {
+            TxnOutcome::Committed(revision) => done(revision).map(Ok),
+            TxnOutcome::Conflict(kv) => conflict(kv).await,
+            TxnOutcome::PreconditionFailed => Ok(Err(Some(current.clone()))),
         }
     }
 
@@ -220,68 +227,69 @@ impl Registry {
         }
     }
 
-    /// Puts or (`None`) deletes the key if it is still as `revision` left it; 0: if it is not there. What is beside it is written with it.
+    /// Puts the key, or deletes it if `put` is `None`, in one transaction with `extra_ops`. The key must still be at `revision`, where 0 means
+    /// that it does not exist.
     fn write<'a>(
         &'a self,
         resource: &'a StoredResource,
         key: &'a str,
         revision: i64,
         put: Option<(Bytes, i64)>,
-        beside: &'a Beside,
+        extra_ops: &'a Beside,
         options: WriteOptions,
-    ) -> BoxFuture<'a, Result<Attempt, Status>> {
+    ) -> BoxFuture<'a, Result<TxnOutcome, Status>> {
         Box::pin(async move {
             let key_bytes = Bytes::copy_from_slice(key.as_bytes());
             let lease = put.as_ref().map_or(0, |(_, lease)| *lease);
             let operation = match put {
                 Some((value, lease)) => {
-                    self.sealed(resource, PutRequest { key: key_bytes.clone(), value, lease, ..PutRequest::default() })?
+                    self.encrypted_put(resource, PutRequest { key: key_bytes.clone(), value, lease, ..PutRequest::default() })?
                 }
                 None => Request::RequestDeleteRange(DeleteRangeRequest { key: key_bytes.clone(), ..DeleteRangeRequest::default() }),
             };
-            let look = Request::RequestRange(RangeRequest { key: key_bytes.clone(), ..RangeRequest::default() });
+            let read_back = Request::RequestRange(RangeRequest { key: key_bytes.clone(), ..RangeRequest::default() });
             let mut request = TxnRequest {
                 compare: vec![unchanged(key_bytes, revision)],
                 success: vec![RequestOp { request: Some(operation) }],
-                failure: vec![RequestOp { request: Some(look) }],
+                failure: vec![RequestOp { request: Some(read_back) }],
             };
-            request.compare.extend(beside.conditions().iter().map(|(_, condition)| condition.clone()));
-            // A quota that is made once more is charged to itself. That it is there already is the answer, not that one key is put twice.
-            for (resource, put) in beside.puts().iter().filter(|(_, put)| put.key != key.as_bytes()) {
-                request.success.push(RequestOp { request: Some(self.sealed(resource, put.clone())?) });
+            request.compare.extend(extra_ops.preconditions().iter().map(|(_, condition)| condition.clone()));
+            // Creating a quota that already exists can charge that same quota. The result must be AlreadyExists, not a duplicate-key error.
+            for (resource, put) in extra_ops.puts().iter().filter(|(_, put)| put.key != key.as_bytes()) {
+                request.success.push(RequestOp { request: Some(self.encrypted_put(resource, put.clone())?) });
             }
-            let answer = self.store().txn(request, options.fence).await;
-            if matches!(answer, Err(tricorn_store::Error::Refused(tricorn_mvcc::Error::LeaseNotFound))) {
-                self.leases().forget(lease).await;
-                return Ok(Attempt::LostBeside);
+            let response = self.store().txn(request, options.fence).await;
+            if matches!(response, Err(tricorn_store::Error::Refused(tricorn_mvcc::Error::LeaseNotFound))) {
+                self.leases().invalidate(lease).await;
+                return Ok(TxnOutcome::PreconditionFailed);
             }
-            let answer = answer.map_err(|error| write_error(key, &error))?;
-            let at = answer.header.as_ref().map_or(0, |header| header.revision);
-            if answer.succeeded {
-                // A cache that starts later begins with all that has been written.
+            let response = response.map_err(|error| write_error(key, &error))?;
+            let at = response.header.as_ref().map_or(0, |header| header.revision);
+            if response.succeeded {
+                // A cache that starts later lists this write anyway.
                 if let Some(cache) = self.started_cache(resource) {
-                    cache.written.fetch_max(at, Ordering::Relaxed);
+                    cache.last_local_write.fetch_max(at, Ordering::Relaxed);
                 }
-                // Whoever is next changes the same, and should not have to try twice.
-                let _seen = self.see(beside.puts().iter().map(|(resource, _)| resource), at).await;
-                return Ok(Attempt::Done(at));
+                // The next write probably updates the same extra objects, and would have to retry if it read them stale.
+                let _best_effort = self.wait_for_caches(extra_ops.puts().iter().map(|(resource, _)| resource), at).await;
+                return Ok(TxnOutcome::Committed(at));
             }
-            let now = found(answer);
+            let now = current_value(response);
             if now.as_ref().map_or(0, |kv| kv.mod_revision) != revision {
-                return Ok(Attempt::Lost(now));
+                return Ok(TxnOutcome::Conflict(now));
             }
-            // Whoever looks again must not see what has just been refused.
-            self.see(beside.conditions().iter().map(|(resource, _)| resource), at).await?;
-            Ok(Attempt::LostBeside)
+            // The retry must not read the same stale objects from the caches.
+            self.wait_for_caches(extra_ops.preconditions().iter().map(|(resource, _)| resource), at).await?;
+            Ok(TxnOutcome::PreconditionFailed)
         })
     }
 
-    fn sealed(&self, resource: &StoredResource, put: PutRequest) -> Result<Request, Status> {
-        Ok(Request::RequestPut(PutRequest { value: self.encryption().seal(resource, &put.key, put.value)?, ..put }))
+    fn encrypted_put(&self, resource: &StoredResource, put: PutRequest) -> Result<Request, Status> {
+        Ok(Request::RequestPut(PutRequest { value: self.encryption().encrypt(resource, &put.key, put.value)?, ..put }))
     }
 
-    /// Waits until the caches show these resources as they were at `revision`, or later.
-    async fn see(&self, resources: impl Iterator<Item = &StoredResource>, revision: i64) -> Result<(), Status> {
+    /// Waits until the watch caches of `resources` have reached `revision`.
+    async fn wait_for_caches(&self, resources: impl Iterator<Item = &StoredResource>, revision: i64) -> Result<(), Status> {
         for resource in resources {
             self.cache(resource).wait_for(revision).await?;
         }
@@ -289,30 +297,18 @@ impl Registry {
     }
 }
 
-fn contended(resource: &StoredResource, name: &str) -> Status {
+fn too_many_conflicts(resource: &StoredResource, name: &str) -> Status {
     Status::conflict(&resource.group, &resource.plural, name, "the object keeps being modified by others; please try again")
 }
 
-fn found(answer: TxnResponse) -> Option<KeyValue> {
-    match answer.responses.into_iter().next()?.response? {
+fn current_value(response: TxnResponse) -> Option<KeyValue> {
+    match response.responses.into_iter().next()?.response? {
         Response::ResponseRange(range) => range.kvs.into_iter().next(),
         _ => None,
     }
 }
 
-pub(crate) fn encode(key: &str, value: &Value) -> Result<Bytes, Status> {
-    // One such object would make every list that it is in unreadable, to the scheduler and the controllers too.
-    if let Some(why) = json::unreadable(value) {
-        return Err(Status::bad_request(format!("the object, with its managed fields, {why}")));
-    }
-    codec::encode(value).map_err(|error| unreadable(key, &error))
-}
-
-/// An object that has just been written.
-fn written(key: &str, value: &Value, stored: &[u8], revision: i64) -> Result<Arc<Object>, Status> {
-    Object::written(key.into(), value, stored, revision).map(Arc::new).map_err(|error| unreadable(key, &error))
-}
-
-fn unreadable(key: &str, error: &serde_json::Error) -> Status {
-    Status::internal(format_args!("write {key} down: {error}"))
+/// Builds the object that a successful write returns.
+fn written_object(key: &str, value: &Value, stored: &[u8], revision: i64) -> Result<Arc<Object>, Status> {
+    Object::from_encoded(key.into(), value, stored, revision).map(Arc::new).map_err(|error| encode_error(key, &error))
 }

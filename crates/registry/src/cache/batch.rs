@@ -1,4 +1,4 @@
-//! What watchers are told at once, and how it goes over the wire: written once for all who want it in the same form.
+//! A batch of watch events. It is serialized once for all watchers that use the same format.
 
 use super::change::ChangeKind;
 use crate::object::Object;
@@ -6,46 +6,47 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// One thing that a watcher is told.
+/// One event of a watch.
 #[derive(Clone, Debug)]
 pub struct WatchEvent {
-    /// What happened, as far as this watcher can see.
+    /// The event type, as seen through this watcher's selector.
     pub kind: ChangeKind,
-    /// The object to show.
+    /// The object that the event carries.
     pub object: Arc<Object>,
 }
 
-/// What a watcher is told at once.
+/// The events that a watcher receives at once.
 #[derive(Debug, Default)]
 pub struct Batch {
-    /// In revision order; empty when the store only moved on.
+    /// In revision order. Empty if only the revision advanced.
     pub events: Vec<WatchEvent>,
-    /// The watcher has seen everything up to this revision.
+    /// With this batch, the watcher has received everything up to this revision.
     pub revision: i64,
-    /// The forms in which somebody wanted all events, by their names.
-    written: Mutex<Vec<(Arc<str>, Bytes)>>,
+    /// The serialized events, by format name.
+    serialized: Mutex<Vec<(Arc<str>, Bytes)>>,
 }
 
 impl Batch {
-    /// Events in revision order, with the revision that a watcher has come to when it knows them.
+    /// Creates a batch of `events`, in revision order, that brings a watcher up to `revision`.
     pub fn new(events: Vec<WatchEvent>, revision: i64) -> Self {
-        Self { events, revision, written: Mutex::default() }
+        Self { events, revision, serialized: Mutex::default() }
     }
 
-    /// All events in the form of this name, written by `write` for the first who asks while others wait, and shared from then on. What a name stands
-    /// for, only those who write and ask know.
-    pub fn written<E>(&self, form: &Arc<str>, write: impl FnOnce() -> Result<Bytes, E>) -> Result<Bytes, E> {
-        let mut written = self.written.lock();
-        if let Some((_, text)) = written.iter().find(|(name, _)| name == form) {
-            return Ok(text.clone());
+    /// Returns the events serialized in `format`, a name that the caller defines. The first caller runs `serialize` while the others wait, and
+    /// all share the result.
+    // RENAME: serialized
+    pub fn written<E>(&self, format: &Arc<str>, serialize: impl FnOnce() -> Result<Bytes, E>) -> Result<Bytes, E> {
+        let mut serialized = self.serialized.lock();
+        if let Some((_, bytes)) = serialized.iter().find(|(name, _)| name == format) {
+            return Ok(bytes.clone());
         }
-        let text = write()?;
-        written.push((form.clone(), text.clone()));
-        Ok(text)
+        let bytes = serialize()?;
+        serialized.push((format.clone(), bytes.clone()));
+        Ok(bytes)
     }
 }
 
-/// A copy is for somebody who looks at the events themselves.
+/// A clone omits the serialized forms: it is for a caller that reads the events itself.
 impl Clone for Batch {
     fn clone(&self) -> Self {
         Self::new(self.events.clone(), self.revision)
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_form_is_written_once_and_what_fails_is_tried_again() {
+    fn each_format_is_serialized_once_and_a_failure_is_retried() {
         let batch = Batch::default();
         let (json, cbor): (Arc<str>, Arc<str>) = ("json".into(), "cbor".into());
         assert_eq!(batch.written(&json, || Err("no")), Err("no"));

@@ -1,21 +1,25 @@
-//! One change of one object, shared by all who watch.
+//! One change to one object, shared by all watchers.
 
+use crate::decoder::Decoder;
 use crate::object::Object;
 use std::sync::Arc;
+use tricorn_meta::Status;
+use tricorn_proto::mvccpb::Event;
+use tricorn_proto::mvccpb::event::EventType;
 
-/// What happened to an object; also what a watcher is told.
+/// The type of a change or watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeKind {
-    /// The object came to be, or came into the watcher's sight.
+    /// The object was created, or started to match the watcher's selector.
     Added,
-    /// The object was written.
+    /// The object was updated.
     Modified,
-    /// The object is gone, or out of the watcher's sight.
+    /// The object was deleted, or stopped matching the watcher's selector.
     Deleted,
 }
 
 impl ChangeKind {
-    /// The name on the wire.
+    /// The `type` of a watch event.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Added => "ADDED",
@@ -25,14 +29,14 @@ impl ChangeKind {
     }
 }
 
-/// One change of one object.
+/// One change to one object.
 #[derive(Debug)]
 pub struct Change {
     /// The revision that made the change.
     pub revision: i64,
     /// What happened.
     pub kind: ChangeKind,
-    /// The object after the change; for a deletion its last form, with the revision of the deletion.
+    /// The object after the change. For a deletion, its last state with the revision of the deletion.
     pub object: Arc<Object>,
     /// The object before the change.
     pub previous: Option<Arc<Object>>,
@@ -43,7 +47,22 @@ impl Change {
         Self { revision, kind, object, previous }
     }
 
-    /// How many bytes are kept of the change: the object in the encodings that have been asked for.
+    /// Converts an event from the store's history, which must include the previous value. Returns `None` if it concerns no valid object.
+    pub(crate) async fn from_event(decoder: Decoder<'_>, event: &Event) -> Result<Option<Self>, Status> {
+        let Some(kv) = &event.kv else { return Ok(None) };
+        let previous = match &event.prev_kv {
+            Some(previous) => decoder.decode(previous).await?,
+            None => None,
+        };
+        let written = if event.r#type() == EventType::Put { decoder.decode(kv).await? } else { None };
+        let (kind, object) = match written {
+            Some(_) => (if kv.version == 1 { ChangeKind::Added } else { ChangeKind::Modified }, written),
+            None => (ChangeKind::Deleted, previous.as_ref().and_then(|last| last.with_revision(kv.mod_revision).ok()).map(Arc::new)),
+        };
+        Ok(object.map(|object| Self::new(kv.mod_revision, kind, object, previous)))
+    }
+
+    /// The size that counts against memory limits: the object in all of its cached encodings.
     pub(crate) fn bytes(&self) -> usize {
         self.object.bytes()
     }

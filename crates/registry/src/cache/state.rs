@@ -1,7 +1,7 @@
-//! What a cache holds: the objects, and a bounded ring of the latest changes. No I/O.
+//! The contents of a watch cache: the current objects, and a ring buffer of recent changes. No I/O.
 //!
-//! The ring serves two purposes: a watcher is a cursor in it, so that no watcher has a queue of its own, and an older snapshot is today's
-//! objects with the ring's changes taken back.
+//! The ring buffer serves two purposes. A watcher is a cursor into it, so it needs no queue of its own. And a snapshot at an older revision is
+//! the current objects with the later changes undone.
 
 use super::change::{Change, ChangeKind};
 use crate::keys::prefix_end;
@@ -10,18 +10,19 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// The ring keeps at most this many changes.
-const RING_CHANGES: usize = 4096;
-/// The ring keeps at most about this many bytes of serialized objects, in all encodings, but never fewer changes than `RING_FLOOR`.
-const RING_BYTES: usize = 32 << 20;
-pub(super) const RING_FLOOR: usize = 64;
-/// A watcher takes no further change at once when those before it have this many bytes.
-const BATCH_BYTES: usize = 1 << 20;
+/// The most changes that the ring buffer holds.
+const MAX_RING_CHANGES: usize = 4096;
+/// The approximate size limit of the ring buffer, counting objects in all cached encodings.
+const MAX_RING_BYTES: usize = 32 << 20;
+/// The ring buffer keeps this many changes regardless of their size and age.
+pub(super) const MIN_RING_CHANGES: usize = 64;
+/// A watcher's batch ends once it has this size.
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// The place of a watcher: the number of the next change that it has not seen. Numbers only grow and survive a refill.
+/// The sequence number of a change in the ring buffer. A watcher's position is its next change. Numbers only grow, also across a relist.
 pub(crate) type Position = u64;
 
-/// A change in the ring, and how many bytes of it have been counted.
+/// A change in the ring buffer, and its size when it was last measured.
 #[derive(Debug)]
 struct Entry {
     change: Arc<Change>,
@@ -33,11 +34,11 @@ pub(crate) struct State {
     objects: BTreeMap<Arc<str>, Arc<Object>>,
     ring: VecDeque<Entry>,
     ring_bytes: usize,
-    /// The change that is measured again next, by its place in the ring.
-    measured: usize,
-    /// The number of the ring's first change.
+    /// The index in `ring` of the next change to measure again.
+    remeasure_index: usize,
+    /// The position of the oldest change in `ring`.
     first: Position,
-    /// The ring holds every change after this revision.
+    /// `ring` holds every change after this revision.
     complete_since: i64,
     revision: i64,
 }
@@ -59,82 +60,84 @@ impl State {
         self.objects.values().cloned()
     }
 
-    /// Replaces everything with what the store holds at `revision`. Who watches has to list again: the differences would not tell of what came and went
-    /// in between, and a client may have heard of that from another server.
-    pub(crate) fn fill(&mut self, revision: i64, fresh: Vec<Arc<Object>>) {
+    /// Replaces the contents with a list of the store at `revision`, which invalidates the position of every watcher.
+    ///
+    /// Watchers must relist. A diff would miss objects that were created and deleted in between, which a client may have seen on another server.
+    pub(crate) fn replace(&mut self, revision: i64, fresh: Vec<Arc<Object>>) {
         let objects = fresh.into_iter().map(|object| (object.key().clone(), object)).collect();
         *self = Self { objects, first: self.end() + 1, complete_since: revision, revision, ..Self::default() };
     }
 
-    /// An object was written.
+    /// Records a create or update.
     pub(crate) fn put(&mut self, object: Arc<Object>) {
         let previous = self.objects.insert(object.key().clone(), object.clone());
         let kind = if previous.is_some() { ChangeKind::Modified } else { ChangeKind::Added };
-        self.remember(Arc::new(Change::new(object.revision(), kind, object, previous)));
+        self.push_change(Arc::new(Change::new(object.revision(), kind, object, previous)));
     }
 
-    /// An object was deleted by `revision`. Answers what watchers are told of it.
+    /// Records a deletion at `revision`. Returns the object for the `DELETED` event.
     pub(crate) fn delete(&mut self, key: &str, revision: i64) -> Option<Arc<Object>> {
         let previous = self.objects.remove(key)?;
-        let untold =
-            |error: &serde_json::Error| tracing::error!(key, %error, "a deleted object cannot be written down; its watchers are not told");
-        let last = Arc::new(previous.at(revision).inspect_err(untold).ok()?);
-        self.remember(Arc::new(Change::new(revision, ChangeKind::Deleted, last.clone(), Some(previous))));
+        let log_failure =
+            |error: &serde_json::Error| tracing::error!(key, %error, "failed to encode a deleted object; watchers will miss the deletion");
+        let last = Arc::new(previous.with_revision(revision).inspect_err(log_failure).ok()?);
+        self.push_change(Arc::new(Change::new(revision, ChangeKind::Deleted, last.clone(), Some(previous))));
         Some(last)
     }
 
-    /// Everything up to `revision` has been seen.
+    /// Records that all changes up to `revision` have been applied.
     pub(crate) fn advance(&mut self, revision: i64) {
         self.revision = self.revision.max(revision);
     }
 
-    fn remember(&mut self, change: Arc<Change>) {
+    fn push_change(&mut self, change: Arc<Change>) {
         let bytes = change.bytes();
         self.ring_bytes += bytes;
         self.ring.push_back(Entry { change, bytes });
-        self.measure_again();
-        while self.ring.len() > RING_CHANGES || (self.ring_bytes > RING_BYTES && self.ring.len() > RING_FLOOR) {
-            self.take_oldest();
+        self.remeasure();
+        while self.ring.len() > MAX_RING_CHANGES || (self.ring_bytes > MAX_RING_BYTES && self.ring.len() > MIN_RING_CHANGES) {
+            self.pop_oldest();
         }
     }
 
-    fn take_oldest(&mut self) -> Option<Arc<Change>> {
+    fn pop_oldest(&mut self) -> Option<Arc<Change>> {
         let oldest = self.ring.pop_front()?;
         self.ring_bytes -= oldest.bytes;
         self.complete_since = self.complete_since.max(oldest.change.revision);
         self.first += 1;
-        self.measured = self.measured.saturating_sub(1);
+        self.remeasure_index = self.remeasure_index.saturating_sub(1);
         Some(oldest.change)
     }
 
-    /// Takes the changes before `position` out of the ring, down to its floor. To free them takes milliseconds, for which no reader should wait.
+    /// Removes the changes before `position`, down to `MIN_RING_CHANGES`. The caller drops them after it has released the lock, because freeing
+    /// them takes milliseconds.
     #[must_use]
     pub(super) fn take_before(&mut self, position: Position) -> Vec<Arc<Change>> {
-        let until = position.min(self.end().saturating_sub(RING_FLOOR as u64));
-        (self.first..until).filter_map(|_| self.take_oldest()).collect()
+        let until = position.min(self.end().saturating_sub(MIN_RING_CHANGES as u64));
+        (self.first..until).filter_map(|_| self.pop_oldest()).collect()
     }
 
-    /// Changes grow while they are in the ring, as watchers ask for encodings: most of them soon, so a change is measured again when it has
-    /// the floor behind it, and some much later, so all are, one each time.
-    fn measure_again(&mut self) {
-        let settled = self.ring.len().checked_sub(RING_FLOOR);
-        self.measured = if self.measured < self.ring.len() { self.measured } else { 0 };
-        for at in settled.into_iter().chain([self.measured]) {
+    /// Updates the recorded size of two changes. A change grows as watchers request encodings. That mostly happens soon, so each is measured again
+    /// once `MIN_RING_CHANGES` newer ones have arrived. It can also happen much later, so one more is measured on each call, round-robin.
+    fn remeasure(&mut self) {
+        let recent = self.ring.len().checked_sub(MIN_RING_CHANGES);
+        self.remeasure_index = if self.remeasure_index < self.ring.len() { self.remeasure_index } else { 0 };
+        for at in recent.into_iter().chain([self.remeasure_index]) {
             if let Some(entry) = self.ring.get_mut(at) {
                 let bytes = entry.change.bytes();
                 self.ring_bytes = self.ring_bytes - entry.bytes + bytes;
                 entry.bytes = bytes;
             }
         }
-        self.measured += 1;
+        self.remeasure_index += 1;
     }
 
-    /// The place behind the latest change.
+    /// The position after the newest change.
     pub(crate) fn end(&self) -> Position {
         self.first + self.ring.len() as u64
     }
 
-    /// The place of the first change after `revision`; `None`: the ring no longer holds all of them.
+    /// The position of the first change after `revision`, or `None` if the ring buffer has dropped some of those changes.
     pub(crate) fn position_after(&self, revision: i64) -> Option<Position> {
         if revision < self.complete_since {
             return None;
@@ -142,28 +145,30 @@ impl State {
         Some(self.first + self.ring.partition_point(|entry| entry.change.revision <= revision) as u64)
     }
 
-    /// The ring from `position` on; `None`: it has moved past that.
+    /// The entries from `position` on, or `None` if the ring buffer has dropped that position.
     fn entries_from(&self, position: Position) -> Option<impl Iterator<Item = &Entry>> {
         Some(self.ring.iter().skip(usize::try_from(position.checked_sub(self.first)?).ok()?))
     }
 
-    /// Up to `limit` changes from `position` on, fewer if they are large, and what else is of the last one's revision; `None`: the ring has moved past it.
+    /// Returns up to `limit` changes from `position` on, or fewer if they are large. A revision is never split, even if that exceeds the limit.
+    /// Returns `None` if the ring buffer has dropped that position.
     pub(crate) fn changes_from(&self, position: Position, limit: usize) -> Option<Vec<Arc<Change>>> {
         let (mut count, mut bytes, mut last) = (0, 0, 0);
         let entries = self.entries_from(position)?.take_while(|entry| {
-            let belongs = (count < limit && bytes < BATCH_BYTES) || entry.change.revision == last;
+            let belongs = (count < limit && bytes < MAX_BATCH_BYTES) || entry.change.revision == last;
             (count, bytes, last) = (count + 1, bytes + entry.bytes, entry.change.revision);
             belongs
         });
         Some(entries.map(|entry| entry.change.clone()).collect())
     }
 
-    /// The same without a limit.
+    /// Like [`State::changes_from`], without a limit.
     pub(crate) fn all_from(&self, position: Position) -> Option<impl Iterator<Item = &Arc<Change>>> {
         Some(self.entries_from(position)?.map(|entry| &entry.change))
     }
 
-    /// The objects under `scope`, which ends with a slash, from `start` on (both whole keys) as they were at `revision`, in key order; `None`: too long ago.
+    /// Returns the objects under the prefix `scope` as of `revision`, in key order from the full key `start` on. `scope` must end with a slash.
+    /// Returns `None` if the ring buffer does not reach back to `revision`.
     pub(crate) fn snapshot<'a>(
         &'a self,
         scope: &'a str,
@@ -179,7 +184,7 @@ impl State {
         if revision < self.complete_since {
             return None;
         }
-        // Newest first, so that the oldest change after the revision has the last word.
+        // Newest first, so that the oldest change after `revision` wins.
         let mut past: BTreeMap<&Arc<str>, Option<&Arc<Object>>> = BTreeMap::new();
         for change in self.ring.iter().rev().map(|entry| &entry.change).take_while(|change| change.revision > revision) {
             let key = change.object.key();
@@ -187,7 +192,7 @@ impl State {
                 past.insert(key, change.previous.as_ref());
             }
         }
-        // Merged as far as somebody reads: a page of a long list does not pay for all that lies behind it.
+        // Merge lazily, so that one page of a long list does not pay for the rest.
         let (mut present, mut past) = (present.peekable(), past.into_iter().peekable());
         let merged = std::iter::from_fn(move || match past.next_if(|(then, _)| present.peek().is_none_or(|(now, _)| then <= now)) {
             Some((key, was)) => {
@@ -217,7 +222,7 @@ mod tests {
 
     fn filled() -> State {
         let mut state = State::default();
-        state.fill(5, vec![object("a", 3), object("b", 5)]);
+        state.replace(5, vec![object("a", 3), object("b", 5)]);
         state.put(object("a", 6));
         state.advance(6);
         state.delete("/registry/pods/ns/b", 7);
@@ -228,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_snapshot_is_the_present_with_changes_taken_back() {
+    fn an_older_snapshot_undoes_later_changes() {
         let state = filled();
         assert_eq!(names(&state, 8), ["a@6", "c@8"]);
         assert_eq!(names(&state, 7), ["a@6"]);
@@ -238,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_ends_with_its_scope_wherever_it_begins() {
+    fn a_snapshot_stays_within_its_scope_for_any_start_key() {
         let state = filled();
         for (scope, start, count) in
             [("ns/", "", 2), ("ns/", "ns/b", 1), ("ns/", "nt", 0), ("n/", "", 0), ("n/", "ns/a", 0), ("nt/", "", 0)]
@@ -254,14 +259,14 @@ mod tests {
         let at = state.position_after(6).unwrap();
         let seen: Vec<_> = state.changes_from(at, 10).unwrap().iter().map(|change| (change.kind, change.revision)).collect();
         assert_eq!(seen, [(ChangeKind::Deleted, 7), (ChangeKind::Added, 8)]);
-        assert!(state.position_after(4).is_none(), "what happened before the cache was filled is not known");
+        assert!(state.position_after(4).is_none(), "changes before the initial list are unknown");
     }
 
     #[test]
-    fn a_watcher_that_falls_behind_the_ring_is_told() {
+    fn a_position_expires_when_the_ring_overflows() {
         let mut state = filled();
         let at = state.position_after(5).unwrap();
-        for revision in 9..(9 + RING_CHANGES as i64) {
+        for revision in 9..(9 + MAX_RING_CHANGES as i64) {
             state.put(object("a", revision));
         }
         assert!(state.changes_from(at, 10).is_none());
@@ -270,10 +275,10 @@ mod tests {
     }
 
     #[test]
-    fn large_changes_are_taken_few_at_once() {
+    fn large_changes_make_smaller_batches() {
         let mut state = State::default();
-        state.fill(1, Vec::new());
-        let stored = format!(r#"{{"metadata":{{}},"data":"{}"}}"#, "x".repeat(BATCH_BYTES / 2));
+        state.replace(1, Vec::new());
+        let stored = format!(r#"{{"metadata":{{}},"data":"{}"}}"#, "x".repeat(MAX_BATCH_BYTES / 2));
         for revision in 2..6 {
             state.put(Arc::new(Object::decode("/registry/pods/ns/a".into(), stored.as_bytes(), revision).unwrap()));
         }
@@ -282,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_is_taken_whole() {
+    fn a_batch_never_splits_a_revision() {
         let mut state = filled();
         for key in ["/registry/pods/ns/a", "/registry/pods/ns/c"] {
             state.delete(key, 9);
@@ -293,20 +298,20 @@ mod tests {
     }
 
     #[test]
-    fn what_watchers_ask_for_takes_its_room_in_the_ring() {
+    fn cached_encodings_count_against_the_ring_size() {
         const CHANGES: usize = 400;
-        let large = bytes::Bytes::from(vec![0; RING_BYTES / 100]);
+        let large = bytes::Bytes::from(vec![0; MAX_RING_BYTES / 100]);
         let mut state = State::default();
-        state.fill(1, Vec::new());
+        state.replace(1, Vec::new());
         for revision in 2..(2 + CHANGES as i64) {
             let object = object("a", revision);
             state.put(object.clone());
-            // A watcher that follows closely.
+            // A watcher that keeps up.
             object.encoded(crate::Encoding::Protobuf, |_| Ok::<_, ()>(large.clone())).unwrap();
         }
-        assert!(state.ring.len() <= 100 + RING_FLOOR, "{} changes are kept", state.ring.len());
-        assert!(state.ring.len() >= RING_FLOOR);
-        // One that comes late, and asks for another encoding of all.
+        assert!(state.ring.len() <= 100 + MIN_RING_CHANGES, "{} changes are kept", state.ring.len());
+        assert!(state.ring.len() >= MIN_RING_CHANGES);
+        // A late watcher that requests another encoding of every change.
         for entry in &state.ring {
             entry.change.object.encoded(crate::Encoding::Cbor, |_| Ok::<_, ()>(large.clone())).unwrap();
         }
@@ -314,14 +319,14 @@ mod tests {
             state.put(object("b", revision));
         }
         let held: usize = state.ring.iter().map(|entry| entry.change.bytes()).sum();
-        assert!(held <= RING_BYTES && state.ring_bytes >= held, "{held} bytes are held, {} counted", state.ring_bytes);
+        assert!(held <= MAX_RING_BYTES && state.ring_bytes >= held, "{held} bytes are held, {} counted", state.ring_bytes);
     }
 
     #[test]
-    fn a_refill_leaves_every_watcher_behind() {
+    fn a_relist_invalidates_all_positions() {
         let mut state = filled();
         let at = state.end();
-        state.fill(20, vec![object("a", 6), object("d", 15)]);
+        state.replace(20, vec![object("a", 6), object("d", 15)]);
         assert!(state.changes_from(at, 10).is_none() && state.position_after(19).is_none());
         assert_eq!((names(&state, 20), state.position_after(20)), (vec!["a@6".to_owned(), "d@15".to_owned()], Some(state.end())));
     }

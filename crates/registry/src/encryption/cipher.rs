@@ -1,4 +1,4 @@
-//! The ciphers that values are stored in, laid out as kube-apiserver lays them out: what it has written can be read here, and the other way round.
+//! The ciphers of the encryption providers. Their byte layouts are kube-apiserver's, so each server can read what the other wrote.
 
 use aes::{Aes128, Aes192, Aes256};
 use aes_gcm::AesGcm;
@@ -13,19 +13,19 @@ use rand::Rng;
 use sha2::Sha256;
 use std::sync::Arc;
 
-/// Of a seed, of what makes it another key for each value, and of that key.
+/// The length of a KMS seed, of the per-value HKDF info, and of the derived key.
 pub(super) const SEED_BYTES: usize = 32;
 const BLOCK_BYTES: usize = 16;
 
-/// A cipher with its key. `place` is the value's key in the store: a cipher that binds a value to it does not open what was copied elsewhere.
+/// A cipher with its key. The AES-GCM ciphers authenticate `store_key`, so they reject a value that was copied to another key of the store.
 pub(super) trait Cipher: Send + Sync {
-    /// `None`: the value is too long for the cipher.
-    fn seal(&self, place: &[u8], plain: &[u8]) -> Option<Vec<u8>>;
-    /// `None`: this key has not made it.
-    fn open(&self, place: &[u8], sealed: &[u8]) -> Option<Vec<u8>>;
+    /// Returns `None` if the value is too long for the cipher.
+    fn encrypt(&self, store_key: &[u8], plaintext: &[u8]) -> Option<Vec<u8>>;
+    /// Returns `None` if the value is corrupt or was encrypted with another key.
+    fn decrypt(&self, store_key: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>>;
 }
 
-/// AES-CBC with PKCS#7 padding, behind its initialization vector. `None`: the key is not of 16, 24 or 32 bytes.
+/// AES-CBC with PKCS#7 padding, prefixed by the IV. Returns `None` unless the key has 16, 24 or 32 bytes.
 pub(super) fn aes_cbc(key: &[u8]) -> Option<Arc<dyn Cipher>> {
     Some(match key.len() {
         16 => Arc::new(Cbc(Aes128::new_from_slice(key).ok()?)),
@@ -34,7 +34,7 @@ pub(super) fn aes_cbc(key: &[u8]) -> Option<Arc<dyn Cipher>> {
     })
 }
 
-/// AES-GCM behind a random nonce, bound to the place. `None`: the key is not of 16, 24 or 32 bytes.
+/// AES-GCM, prefixed by a random nonce. Returns `None` unless the key has 16, 24 or 32 bytes.
 pub(super) fn aes_gcm(key: &[u8]) -> Option<Arc<dyn Cipher>> {
     match key.len() {
         16 => Gcm::<AesGcm<Aes128, U12>>::with(key),
@@ -43,18 +43,18 @@ pub(super) fn aes_gcm(key: &[u8]) -> Option<Arc<dyn Cipher>> {
     }
 }
 
-/// NaCl's secretbox behind a random nonce. `None`: the key is not of 32 bytes.
+/// NaCl's secretbox, prefixed by a random nonce. Returns `None` unless the key has 32 bytes.
 pub(super) fn secretbox(key: &[u8]) -> Option<Arc<dyn Cipher>> {
     Some(Arc::new(Secretbox(XSalsa20Poly1305::new_from_slice(key).ok()?)))
 }
 
-/// AES-GCM with a key for each value, so that no number of writes wears it out: HKDF-SHA256 expands the seed with random bytes that stand first.
-/// `None`: the seed is too short.
+/// AES-GCM with a separate key for each value, so that the number of writes is not limited by nonce collisions. HKDF-SHA256 derives the key from
+/// the seed and random bytes that prefix the value. Returns `None` if the seed is too short.
 pub(super) fn seeded(seed: &[u8]) -> Option<Arc<dyn Cipher>> {
     Some(Arc::new(Seeded(Hkdf::from_prk(seed).ok()?)))
 }
 
-/// Bytes that nobody can guess.
+/// Cryptographically secure random bytes.
 pub(super) fn random(bytes: usize) -> Vec<u8> {
     let mut random = vec![0; bytes];
     rand::rng().fill_bytes(&mut random);
@@ -64,15 +64,15 @@ pub(super) fn random(bytes: usize) -> Vec<u8> {
 struct Cbc<C>(C);
 
 impl<C: BlockCipherEncrypt + BlockCipherDecrypt + Clone + Send + Sync> Cipher for Cbc<C> {
-    fn seal(&self, _: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
-        let vector = random(BLOCK_BYTES);
-        let sealed = cbc::Encryptor::inner_iv_slice_init(self.0.clone(), &vector).ok()?.encrypt_padded_vec::<Pkcs7>(plain);
-        Some([vector, sealed].concat())
+    fn encrypt(&self, _: &[u8], plaintext: &[u8]) -> Option<Vec<u8>> {
+        let iv = random(BLOCK_BYTES);
+        let ciphertext = cbc::Encryptor::inner_iv_slice_init(self.0.clone(), &iv).ok()?.encrypt_padded_vec::<Pkcs7>(plaintext);
+        Some([iv, ciphertext].concat())
     }
 
-    fn open(&self, _: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
-        let (vector, sealed) = sealed.split_at_checked(BLOCK_BYTES)?;
-        cbc::Decryptor::inner_iv_slice_init(self.0.clone(), vector).ok()?.decrypt_padded_vec::<Pkcs7>(sealed).ok()
+    fn decrypt(&self, _: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>> {
+        let (iv, ciphertext) = ciphertext.split_at_checked(BLOCK_BYTES)?;
+        cbc::Decryptor::inner_iv_slice_init(self.0.clone(), iv).ok()?.decrypt_padded_vec::<Pkcs7>(ciphertext).ok()
     }
 }
 
@@ -85,31 +85,31 @@ impl<A: Aead + KeyInit + Send + Sync + 'static> Gcm<A> {
 }
 
 impl<A: Aead + Send + Sync> Cipher for Gcm<A> {
-    fn seal(&self, place: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
+    fn encrypt(&self, store_key: &[u8], plaintext: &[u8]) -> Option<Vec<u8>> {
         let mut nonce = Nonce::<A>::default();
         rand::rng().fill_bytes(&mut nonce);
-        let sealed = self.0.encrypt(&nonce, Payload { msg: plain, aad: place }).ok()?;
-        Some([&*nonce, &sealed].concat())
+        let ciphertext = self.0.encrypt(&nonce, Payload { msg: plaintext, aad: store_key }).ok()?;
+        Some([&*nonce, &ciphertext].concat())
     }
 
-    fn open(&self, place: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
-        let (nonce, sealed) = sealed.split_at_checked(size_of::<Nonce<A>>())?;
-        self.0.decrypt(nonce.try_into().ok()?, Payload { msg: sealed, aad: place }).ok()
+    fn decrypt(&self, store_key: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>> {
+        let (nonce, ciphertext) = ciphertext.split_at_checked(size_of::<Nonce<A>>())?;
+        self.0.decrypt(nonce.try_into().ok()?, Payload { msg: ciphertext, aad: store_key }).ok()
     }
 }
 
 struct Secretbox(XSalsa20Poly1305);
 
 impl Cipher for Secretbox {
-    fn seal(&self, _: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
+    fn encrypt(&self, _: &[u8], plaintext: &[u8]) -> Option<Vec<u8>> {
         let nonce: [u8; XSalsa20Poly1305::NONCE_SIZE] = rand::random();
-        let sealed = self.0.encrypt(&nonce.into(), plain).ok()?;
-        Some([&nonce[..], &sealed].concat())
+        let ciphertext = self.0.encrypt(&nonce.into(), plaintext).ok()?;
+        Some([&nonce[..], &ciphertext].concat())
     }
 
-    fn open(&self, _: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
-        let (nonce, sealed) = sealed.split_first_chunk::<{ XSalsa20Poly1305::NONCE_SIZE }>()?;
-        self.0.decrypt(nonce.into(), sealed).ok()
+    fn decrypt(&self, _: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>> {
+        let (nonce, ciphertext) = ciphertext.split_first_chunk::<{ XSalsa20Poly1305::NONCE_SIZE }>()?;
+        self.0.decrypt(nonce.into(), ciphertext).ok()
     }
 }
 
@@ -124,15 +124,15 @@ impl Seeded {
 }
 
 impl Cipher for Seeded {
-    fn seal(&self, place: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
+    fn encrypt(&self, store_key: &[u8], plaintext: &[u8]) -> Option<Vec<u8>> {
         let info = random(SEED_BYTES);
-        let sealed = self.derived(&info)?.seal(place, plain)?;
-        Some([info, sealed].concat())
+        let ciphertext = self.derived(&info)?.encrypt(store_key, plaintext)?;
+        Some([info, ciphertext].concat())
     }
 
-    fn open(&self, place: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
-        let (info, sealed) = sealed.split_at_checked(SEED_BYTES)?;
-        self.derived(info)?.open(place, sealed)
+    fn decrypt(&self, store_key: &[u8], ciphertext: &[u8]) -> Option<Vec<u8>> {
+        let (info, ciphertext) = ciphertext.split_at_checked(SEED_BYTES)?;
+        self.derived(info)?.decrypt(store_key, ciphertext)
     }
 }
 
@@ -141,9 +141,9 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    type Make = fn(&[u8]) -> Option<Arc<dyn Cipher>>;
-    /// With the lengths of its keys, whether it notices any change, and whether it knows a value's place.
-    const ALL: [(Make, &[usize], bool, bool); 4] = [
+    type NewCipher = fn(&[u8]) -> Option<Arc<dyn Cipher>>;
+    /// Each cipher with its key lengths, whether it is authenticated, and whether it is bound to the store key.
+    const ALL: [(NewCipher, &[usize], bool, bool); 4] = [
         (aes_cbc, &[16, 24, 32], false, false),
         (aes_gcm, &[16, 24, 32], true, true),
         (secretbox, &[32], true, false),
@@ -151,21 +151,24 @@ mod tests {
     ];
 
     #[test]
-    fn what_is_sealed_is_opened_by_its_key_alone() {
-        for (make, lengths, authenticates, binds) in ALL {
-            assert!(make(&[]).is_none() && make(&[0; 31]).is_none());
-            for (length, plain) in lengths.iter().flat_map(|length| [0, 15, 16, 1000].map(|bytes| (*length, vec![b'x'; bytes]))) {
-                let (cipher, other) = (make(&vec![1; length]).unwrap(), make(&vec![2; length]).unwrap());
-                let sealed = cipher.seal(b"here", &plain).unwrap();
-                assert_ne!(sealed, cipher.seal(b"here", &plain).unwrap(), "the same is never sealed the same");
-                assert_eq!(cipher.open(b"here", &sealed), Some(plain.clone()));
-                assert_eq!(cipher.open(b"there", &sealed).is_none(), binds);
-                assert_ne!(other.open(b"here", &sealed), Some(plain.clone()));
-                for at in 0..sealed.len().min(80) {
-                    let mut spoilt = sealed.clone();
-                    spoilt[at] ^= 1;
-                    let opened = [cipher.open(b"here", &spoilt), cipher.open(b"here", &sealed[..at])];
-                    assert!(opened.iter().all(|opened| opened.as_ref().is_none_or(|text| !authenticates && *text != plain)), "{at}");
+    fn only_the_right_key_decrypts_and_tampering_is_detected() {
+        for (new_cipher, lengths, authenticates, binds) in ALL {
+            assert!(new_cipher(&[]).is_none() && new_cipher(&[0; 31]).is_none());
+            for (length, plaintext) in lengths.iter().flat_map(|length| [0, 15, 16, 1000].map(|bytes| (*length, vec![b'x'; bytes]))) {
+                let (cipher, other) = (new_cipher(&vec![1; length]).unwrap(), new_cipher(&vec![2; length]).unwrap());
+                let ciphertext = cipher.encrypt(b"here", &plaintext).unwrap();
+                assert_ne!(ciphertext, cipher.encrypt(b"here", &plaintext).unwrap(), "encryption must be randomized");
+                assert_eq!(cipher.decrypt(b"here", &ciphertext), Some(plaintext.clone()));
+                assert_eq!(cipher.decrypt(b"there", &ciphertext).is_none(), binds);
+                assert_ne!(other.decrypt(b"here", &ciphertext), Some(plaintext.clone()));
+                for at in 0..ciphertext.len().min(80) {
+                    let mut tampered = ciphertext.clone();
+                    tampered[at] ^= 1;
+                    let decrypted = [cipher.decrypt(b"here", &tampered), cipher.decrypt(b"here", &ciphertext[..at])];
+                    assert!(
+                        decrypted.iter().all(|decrypted| decrypted.as_ref().is_none_or(|text| !authenticates && *text != plaintext)),
+                        "{at}"
+                    );
                 }
             }
         }

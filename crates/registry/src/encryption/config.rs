@@ -1,48 +1,63 @@
-//! The file that says what is encrypted with what: kube-apiserver's `EncryptionConfiguration`.
+//! Parses and validates kube-apiserver's `EncryptionConfiguration`. The file holds keys, so errors give a field path or a line and never quote it.
 
 use super::cipher::{self, Cipher};
 use super::kms::Kms;
 use super::{Provider, Rule};
 use base64::Engine;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a plug-in may take, unless the file says it.
-const KMS_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout of a call to a KMS plugin, unless the file sets one.
+const DEFAULT_KMS_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct File {
+struct EncryptionConfiguration {
     api_version: String,
     kind: String,
-    resources: Vec<Entry>,
+    resources: Vec<ResourceConfiguration>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Entry {
+struct ResourceConfiguration {
     resources: Vec<String>,
-    providers: Vec<Choice>,
+    providers: Vec<ProviderConfiguration>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Choice {
-    aescbc: Option<Keys>,
-    aesgcm: Option<Keys>,
-    secretbox: Option<Keys>,
-    kms: Option<Plugin>,
-    identity: Option<Nothing>,
+struct ProviderConfiguration {
+    aescbc: Option<KeyList>,
+    aesgcm: Option<KeyList>,
+    secretbox: Option<KeyList>,
+    kms: Option<KmsConfiguration>,
+    #[serde(default, deserialize_with = "identity_field")]
+    identity: IdentityField,
+}
+
+/// How a provider entry spells `identity`.
+#[derive(Default)]
+enum IdentityField {
+    #[default]
+    Absent,
+    /// `identity:` without a value. It selects the provider if it stands alone, and is ignored next to another one, like any null field.
+    Null,
+    /// `identity: {}`.
+    Empty,
+}
+
+fn identity_field<'de, D: Deserializer<'de>>(deserializer: D) -> Result<IdentityField, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct NoFields {}
+    Ok(Option::<NoFields>::deserialize(deserializer)?.map_or(IdentityField::Null, |_| IdentityField::Empty))
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Nothing {}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Keys {
+struct KeyList {
     keys: Vec<Key>,
 }
 
@@ -55,7 +70,7 @@ struct Key {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Plugin {
+struct KmsConfiguration {
     #[serde(default)]
     api_version: String,
     name: String,
@@ -63,7 +78,7 @@ struct Plugin {
     timeout: Option<String>,
 }
 
-/// The resources that an entry is for. A part that is `*` stands for any.
+/// The resources that a rule applies to. `*` matches any group or any resource.
 #[derive(Debug)]
 pub(super) struct Pattern {
     group: String,
@@ -71,7 +86,7 @@ pub(super) struct Pattern {
 }
 
 impl Pattern {
-    fn read(text: &str) -> Result<Self, &'static str> {
+    fn parse(text: &str) -> Result<Self, &'static str> {
         let (plural, group) = text.split_once('.').unwrap_or((text, ""));
         match (plural, group) {
             _ if text.chars().any(char::is_uppercase) => Err("resource name should not contain capital letters"),
@@ -88,47 +103,61 @@ impl Pattern {
     }
 }
 
-/// The rules of a file. An error names the field, and never shows a key.
-pub(super) fn read(text: &str) -> Result<Vec<Rule>, String> {
-    let file: File = serde_yaml_ng::from_str(text).map_err(|error| without_values(&error.to_string()))?;
+/// Parses a configuration file into rules.
+pub(super) fn parse(text: &str) -> Result<Vec<Rule>, String> {
+    // The `serde_yaml!` preset reads a key without a value as an empty list or string.
+    let options = serde_saphyr::serde_yaml! { with_snippet: false };
+    let file: EncryptionConfiguration =
+        serde_saphyr::from_str_with_options(text.trim_start_matches('\u{feff}'), options).map_err(|error| describe_yaml_error(&error))?;
     if file.api_version != "apiserver.config.k8s.io/v1" || file.kind != "EncryptionConfiguration" {
         return Err("want apiVersion apiserver.config.k8s.io/v1 and kind EncryptionConfiguration".to_owned());
     }
     let mut rules: Vec<Rule> = Vec::new();
-    for (number, entry) in some("resources", &file.resources)?.iter().enumerate() {
-        let rule = rule(entry, &rules).map_err(|why| format!("resources[{number}].{why}"))?;
+    for (index, entry) in non_empty("resources", &file.resources)?.iter().enumerate() {
+        let rule = rule(entry, &rules).map_err(|why| format!("resources[{index}].{why}"))?;
         rules.push(rule);
     }
     Ok(rules)
 }
 
-/// The parser quotes a text that stands where something else belongs, and that may be a key.
-fn without_values(complaint: &str) -> String {
-    match (complaint.find('"'), complaint.rfind('"')) {
-        (Some(first), Some(last)) => format!("{}…{}", &complaint[..first], &complaint[last + 1..]),
-        _ => complaint.to_owned(),
+/// Describes a parse error by its position and by what was expected. The parser's own messages quote values, field names and tags, and a
+/// misplaced key can be any of those.
+fn describe_yaml_error(error: &serde_saphyr::Error) -> String {
+    use serde_saphyr::Error;
+    let problem = match error.original_error() {
+        Error::SerdeUnknownField { expected, .. } if expected.is_empty() => "unknown field: expected none".to_owned(),
+        Error::SerdeUnknownField { expected, .. } => format!("unknown field: expected one of {}", expected.join(", ")),
+        Error::SerdeMissingField { field, .. } => format!("missing field `{field}`"),
+        Error::Unexpected { expected, .. } => format!("invalid type: expected {expected}"),
+        Error::SerdeInvalidType { expected, .. } => format!("invalid type: expected {expected}"),
+        Error::MultipleDocuments { .. } => "the file must have only one YAML document".to_owned(),
+        _ => "invalid YAML, or a field is given twice".to_owned(),
+    };
+    match error.location() {
+        Some(at) => format!("line {}, column {}: {problem}", at.line(), at.column()),
+        None => problem,
     }
 }
 
-fn some<'a, T>(field: &str, list: &'a [T]) -> Result<&'a [T], String> {
+fn non_empty<'a, T>(field: &str, list: &'a [T]) -> Result<&'a [T], String> {
     if list.is_empty() { Err(format!("{field}: Required value: at least one is required")) } else { Ok(list) }
 }
 
-fn rule(entry: &Entry, before: &[Rule]) -> Result<Rule, String> {
+fn rule(entry: &ResourceConfiguration, before: &[Rule]) -> Result<Rule, String> {
     let mut rule = Rule { patterns: Vec::new(), providers: Vec::new() };
-    for (number, text) in some("resources", &entry.resources)?.iter().enumerate() {
-        let invalid = |why| format!("resources[{number}]: Invalid value: {text:?}: {why}");
-        let pattern = Pattern::read(text).map_err(invalid)?;
+    for (index, text) in non_empty("resources", &entry.resources)?.iter().enumerate() {
+        let invalid = |why| format!("resources[{index}]: Invalid value: {why}");
+        let pattern = Pattern::parse(text).map_err(invalid)?;
         if before.iter().chain([&rule]).any(|earlier| earlier.covers(&pattern.group, &pattern.plural)) {
             return Err(invalid("it is masked by an earlier rule"));
         }
         rule.patterns.push(pattern);
     }
-    for (number, choice) in some("providers", &entry.providers)?.iter().enumerate() {
-        for provider in providers(choice).map_err(|why| format!("providers[{number}]{why}"))? {
-            // What is stored says nothing but that name of its key, and AES-CBC does not notice a wrong one.
+    for (index, config) in non_empty("providers", &entry.providers)?.iter().enumerate() {
+        for provider in providers(config).map_err(|why| format!("providers[{index}]{why}"))? {
+            // A stored value identifies its key only by this prefix, and AES-CBC does not detect a wrong key.
             if rule.providers.iter().any(|earlier| earlier.prefix() == provider.prefix()) {
-                return Err(format!("providers[{number}]: Duplicate value: a name is given twice"));
+                return Err(format!("providers[{index}]: Duplicate value: a name is given twice"));
             }
             rule.providers.push(provider);
         }
@@ -136,43 +165,53 @@ fn rule(entry: &Entry, before: &[Rule]) -> Result<Rule, String> {
     Ok(rule)
 }
 
-/// One for each key.
-fn providers(choice: &Choice) -> Result<Vec<Provider>, String> {
-    match (&choice.aescbc, &choice.aesgcm, &choice.secretbox, &choice.kms, &choice.identity) {
-        (Some(keys), None, None, None, None) => keyed("aescbc", keys, cipher::aes_cbc, "16, 24 or 32"),
-        (None, Some(keys), None, None, None) => keyed("aesgcm", keys, cipher::aes_gcm, "16, 24 or 32"),
-        (None, None, Some(keys), None, None) => keyed("secretbox", keys, cipher::secretbox, "32"),
-        (None, None, None, Some(plugin), None) => Ok(vec![kms(plugin).map_err(|why| format!(".kms.{why}"))?]),
-        (None, None, None, None, Some(Nothing {})) => Ok(vec![Provider::Identity]),
+/// Builds one provider for each key of an entry.
+fn providers(config: &ProviderConfiguration) -> Result<Vec<Provider>, String> {
+    use IdentityField::{Absent, Empty, Null};
+    match (&config.aescbc, &config.aesgcm, &config.secretbox, &config.kms, &config.identity) {
+        (Some(keys), None, None, None, Absent | Null) => key_providers("aescbc", keys, cipher::aes_cbc, "16, 24 or 32"),
+        (None, Some(keys), None, None, Absent | Null) => key_providers("aesgcm", keys, cipher::aes_gcm, "16, 24 or 32"),
+        (None, None, Some(keys), None, Absent | Null) => key_providers("secretbox", keys, cipher::secretbox, "32"),
+        (None, None, None, Some(plugin), Absent | Null) => Ok(vec![kms_provider(plugin).map_err(|why| format!(".kms.{why}"))?]),
+        (None, None, None, None, Null | Empty) => Ok(vec![Provider::Identity]),
         _ => Err(": want exactly one of aescbc, aesgcm, secretbox, kms and `identity: {}`".to_owned()),
     }
 }
 
-fn keyed(sort: &str, Keys { keys }: &Keys, make: fn(&[u8]) -> Option<Arc<dyn Cipher>>, lengths: &str) -> Result<Vec<Provider>, String> {
-    let provider = |(number, key): (usize, &Key)| {
-        let prefix = prefix(sort, "v1", &key.name).map_err(|why| format!(".{sort}.keys[{number}].{why}"))?;
+fn key_providers(
+    provider_type: &str,
+    KeyList { keys }: &KeyList,
+    new_cipher: fn(&[u8]) -> Option<Arc<dyn Cipher>>,
+    lengths: &str,
+) -> Result<Vec<Provider>, String> {
+    let provider = |(index, key): (usize, &Key)| {
+        let prefix = prefix(provider_type, "v1", &key.name).map_err(|why| format!(".{provider_type}.keys[{index}].{why}"))?;
         let secret = base64::engine::general_purpose::STANDARD.decode(key.secret.trim()).ok();
-        let wrong = || format!(".{sort}.keys[{number}].secret: want {lengths} bytes in base64, as of `head -c 32 /dev/urandom | base64`");
-        Ok(Provider::Key { prefix, cipher: secret.as_deref().and_then(make).ok_or_else(wrong)? })
+        let invalid_secret = || {
+            format!(
+                ".{provider_type}.keys[{index}].secret: want {lengths} bytes in base64; generate a key with `head -c 32 /dev/urandom | base64`"
+            )
+        };
+        Ok(Provider::Key { prefix, cipher: secret.as_deref().and_then(new_cipher).ok_or_else(invalid_secret)? })
     };
-    some(&format!(".{sort}.keys"), keys)?.iter().enumerate().map(provider).collect()
+    non_empty(&format!(".{provider_type}.keys"), keys)?.iter().enumerate().map(provider).collect()
 }
 
-fn kms(plugin: &Plugin) -> Result<Provider, String> {
+fn kms_provider(plugin: &KmsConfiguration) -> Result<Provider, String> {
     if plugin.api_version != "v2" {
         return Err("apiVersion: want v2: version 1 is not implemented".to_owned());
     }
-    let timeout = plugin.timeout.as_deref().map_or(Ok(KMS_TIMEOUT), tricorn_meta::time::parse_duration);
-    let timeout = timeout.ok().filter(|timeout| !timeout.is_zero()).ok_or("timeout: want a time such as 3s")?;
+    let timeout = plugin.timeout.as_deref().map_or(Ok(DEFAULT_KMS_TIMEOUT), tricorn_meta::time::parse_duration);
+    let timeout = timeout.ok().filter(|timeout| !timeout.is_zero()).ok_or("timeout: want a positive duration such as 3s")?;
     let socket = plugin.endpoint.strip_prefix("unix://").ok_or("endpoint: want unix:///PATH")?;
     let kms = Kms::new(&plugin.name, socket, timeout).map_err(|why| format!("endpoint: {why}"))?;
     Ok(Provider::Kms { prefix: prefix("kms", "v2", &plugin.name)?, kms: Arc::new(kms) })
 }
 
-/// What stands before a value that the key of this name has sealed.
-fn prefix(sort: &str, version: &str, name: &str) -> Result<String, String> {
+/// The prefix of the values that are encrypted with the key or plugin `name`.
+fn prefix(provider_type: &str, version: &str, name: &str) -> Result<String, String> {
     if name.is_empty() || name.contains(':') {
-        return Err(format!("name: Invalid value: {name:?}: want a word without a colon"));
+        return Err("name: Invalid value: must not be empty or contain a colon".to_owned());
     }
-    Ok(format!("{}{sort}:{version}:{name}:", super::MARK))
+    Ok(format!("{}{provider_type}:{version}:{name}:", super::ENCRYPTED_PREFIX))
 }

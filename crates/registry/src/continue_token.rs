@@ -1,4 +1,4 @@
-//! Continue tokens: where the next page of a list starts, and of which revision it is.
+//! Continue tokens of paginated lists, in kube-apiserver's format.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -7,10 +7,11 @@ use tricorn_meta::Status;
 
 const TOKEN_VERSION: &str = "meta.k8s.io/v1";
 
-/// Where a list goes on.
+/// The position at which a paginated list continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME: ContinueToken
 pub struct Continuation {
-    /// The revision of the first page; `None`: whatever is current (an inconsistent continuation).
+    /// The revision of the first page. `None` continues at the current revision, which makes the list inconsistent.
     pub revision: Option<i64>,
     /// The first key of the page, relative to the listed prefix.
     pub start: String,
@@ -27,7 +28,7 @@ struct Token {
 }
 
 impl Continuation {
-    /// Reads a token that a client hands back.
+    /// Parses the `continue` parameter of a list request.
     pub fn decode(token: &str) -> Result<Self, Status> {
         let invalid = |why: &str| Status::bad_request(format!("continue key is not valid: {why}"));
         let bytes = URL_SAFE_NO_PAD.decode(token.trim_end_matches('=')).map_err(|error| invalid(&error.to_string()))?;
@@ -47,7 +48,7 @@ impl Continuation {
         Ok(Self { revision: (token.rv > 0).then_some(token.rv), start: token.start })
     }
 
-    /// The token for the client.
+    /// Formats the token for `metadata.continue`.
     pub fn encode(&self) -> String {
         let token = Token { v: TOKEN_VERSION.to_owned(), rv: self.revision.unwrap_or(-1), start: self.start.clone() };
         URL_SAFE_NO_PAD.encode(serde_json::to_vec(&token).unwrap_or_default())
@@ -60,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_survive_the_way_to_the_client_and_back() {
+    fn tokens_round_trip_and_invalid_ones_are_rejected() {
         for revision in [Some(17), None] {
             let here = Continuation { revision, start: "ns/name\0".to_owned() };
             assert_eq!(Continuation::decode(&here.encode()).unwrap(), here);

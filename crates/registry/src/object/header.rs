@@ -1,19 +1,19 @@
-//! What everybody asks of an object, read from its text without building the tree of it.
+//! The identifying fields of an object, read from its JSON without building a [`Value`].
 
 use serde::Deserialize;
 use serde::de::{Deserializer, IgnoredAny};
 use serde_json::Value;
 
-/// The head of an object. What is not there is empty.
+/// The fields that most users of an object need. Missing fields are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub(crate) struct Head {
+pub(crate) struct Header {
     #[serde(default, rename = "apiVersion")]
     pub api_version: Box<str>,
     #[serde(default)]
     pub metadata: Metadata,
 }
 
-/// What the head has of the metadata.
+/// The part of `metadata` that the header holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct Metadata {
     #[serde(default)]
@@ -22,26 +22,26 @@ pub(crate) struct Metadata {
     pub name: Box<str>,
     #[serde(default)]
     pub uid: Box<str>,
-    /// Whether there is a version in the text.
-    #[serde(default, rename = "resourceVersion", deserialize_with = "there")]
-    pub versioned: bool,
-    /// Whether there is a link in the text, which is never served.
-    #[serde(default, rename = "selfLink", deserialize_with = "there")]
-    pub linked: bool,
+    /// Whether the text has a `resourceVersion`.
+    #[serde(default, rename = "resourceVersion", deserialize_with = "is_present")]
+    pub has_resource_version: bool,
+    /// Whether the text has a `selfLink`.
+    #[serde(default, rename = "selfLink", deserialize_with = "is_present")]
+    pub has_self_link: bool,
 }
 
-fn there<'a, D: Deserializer<'a>>(any: D) -> Result<bool, D::Error> {
+fn is_present<'a, D: Deserializer<'a>>(any: D) -> Result<bool, D::Error> {
     IgnoredAny::deserialize(any).map(|_| true)
 }
 
-impl Head {
-    /// Reads the head of a text, all of which must be JSON. Stricter than it must be: what somebody else wrote may have another shape, and is
-    /// still an object.
+impl Header {
+    /// Parses the header and checks that all of `text` is JSON. It also fails on unexpected field types, which other clients of the store may
+    /// write. The caller then falls back to [`Header::of`].
     pub(crate) fn read(text: &str) -> Result<Self, serde_json::Error> {
         serde_json::from_str(text)
     }
 
-    /// The head of a tree.
+    /// Extracts the header from a parsed object.
     pub(crate) fn of(value: &Value) -> Self {
         let text = |value: &Value| value.as_str().unwrap_or_default().into();
         let metadata = &value["metadata"];
@@ -51,8 +51,8 @@ impl Head {
                 namespace: text(&metadata["namespace"]),
                 name: text(&metadata["name"]),
                 uid: text(&metadata["uid"]),
-                versioned: metadata.get("resourceVersion").is_some(),
-                linked: metadata.get("selfLink").is_some(),
+                has_resource_version: metadata.get("resourceVersion").is_some(),
+                has_self_link: metadata.get("selfLink").is_some(),
             },
         }
     }
@@ -64,21 +64,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_has_the_head_of_its_tree() {
+    fn text_and_parsed_value_give_the_same_header() {
         for text in [
             r#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"a\u00e9","namespace":"n","uid":"u"},"spec":{"metadata":{"name":"x"}}}"#,
             r#"{"apiVersion":"apps/v1","metadata":{"name":"a","resourceVersion":null,"selfLink":"/a"}}"#,
             r#"{"metadata":{}}"#,
             "{}",
         ] {
-            assert_eq!(Head::read(text).unwrap(), Head::of(&serde_json::from_str(text).unwrap()), "{text}");
+            assert_eq!(Header::read(text).unwrap(), Header::of(&serde_json::from_str(text).unwrap()), "{text}");
         }
     }
 
     #[test]
-    fn what_is_not_json_has_no_head() {
+    fn invalid_json_is_rejected() {
         for text in ["", "nonsense", r#"{"metadata":{}"#, r#"{"metadata":{}} x"#, r#"{"spec":[1,]}"#] {
-            assert!(Head::read(text).is_err(), "{text}");
+            assert!(Header::read(text).is_err(), "{text}");
         }
     }
 }
