@@ -7,7 +7,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::tree::Tree;
 
 /// The top-level modules of the large crates, lowest first. A module may import only those before it.
-const MODULE_ORDER: &[(&str, &str)] = &[];
+const MODULE_ORDER: &[(&str, &str)] = &[
+    (
+        "store",
+        "mutation error metrics runtime engine wal types config data_dir transport state snapshot watch raft read write lease auth apply
+         cluster integrity etcd_compat maintenance handler store",
+    ),
+    (
+        "apiserver",
+        "blocking object_meta tasks version http audit context handlers storage codec auth allocator egress rest resources apiextensions
+         discovery flowcontrol bootstrap metrics health filters server",
+    ),
+    ("etcd-api", "error authn budget transport config services metrics http inspect server"),
+    ("controllers", "config framework apps auth batch lifecycle network node policy storage"),
+    ("cluster", "error protocol node_names server_file keys tokens backup certificates history join routes"),
+    ("tricorn", "version process progress yaml logging admin store agent config_file etcd server commands cli"),
+];
 
 const MAX_FILES_PER_FOLDER: usize = 25;
 /// One file for each family of kinds, which has no natural subfolders.
