@@ -14,8 +14,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tricorn_mvcc::Table;
-use tricorn_store::engine::wal::Wal;
 use tricorn_store::engine::{Disk, Engine, Purpose, private_dir, sync_dir};
+use tricorn_store::wal::Wal;
 
 /// How much memory RocksDB may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

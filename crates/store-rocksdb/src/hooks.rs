@@ -9,7 +9,7 @@ use std::ffi::{CStr, OsStr, c_char, c_void};
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::time::Instant;
-use tricorn_store::engine::trash::Trash;
+use tricorn_store::engine::delete_scheduler::Trash;
 
 /// State behind the callbacks, shared by all engines of one disk.
 pub(super) struct Hooks {

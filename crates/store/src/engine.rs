@@ -1,13 +1,11 @@
 //! The storage interface of the store: ordered tables, atomic write batches, and explicit durability.
 
+pub mod delete_scheduler;
 mod memory;
 pub mod readback;
 pub mod space;
-pub mod trash;
 
 pub use crate::runtime::host::nap;
-// DELETE-WHEN-UNUSED
-pub use crate::wal;
 pub use memory::MemoryDisk;
 
 use bytes::Bytes;

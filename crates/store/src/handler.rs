@@ -120,18 +120,18 @@ impl Handler {
     /// Serves a vote or pre-vote request.
     pub async fn vote(&self, request: peer::VoteRequest) -> io::Result<peer::VoteReply> {
         let vote = vote_from_wire(request.vote.ok_or_else(|| invalid("a vote request without a vote"))?);
-        let mut query = VoteRequest::new(vote, request.last.map(from_wire));
+        let mut rpc = VoteRequest::new(vote, request.last.map(from_wire));
         if self.node.is_only_voter() {
             // No candidate has later entries than a sole voter that leads, unless this member has lost the data of a larger cluster.
             let leads = self.node.leadership.borrow().is_leader;
-            if leads && query.last_log_id > self.node.log.last() {
+            if leads && rpc.last_log_id > self.node.log.last() {
                 self.state.damage.mark_diverged(REBOOTSTRAPPED);
             }
             return Err(io::Error::other("this member is the only voter of its cluster"));
         }
-        query.leadership_transfer_from = request.transfer_from.map(vote_from_wire);
+        rpc.leadership_transfer_from = request.transfer_from.map(vote_from_wire);
         let raft = &self.node.raft;
-        let reply = if request.pre_vote { raft.pre_vote(query).await } else { raft.vote(query).await };
+        let reply = if request.pre_vote { raft.pre_vote(rpc).await } else { raft.vote(rpc).await };
         let reply = reply.map_err(|openraft::errors::RaftError::Fatal(fatal)| fatal_to_io(fatal))?;
         Ok(peer::VoteReply { vote: Some(vote_to_wire(&reply.vote)), granted: reply.vote_granted, last: reply.last_log_id.map(to_wire) })
     }
@@ -139,8 +139,8 @@ impl Handler {
     /// Serves a leadership transfer: starts an election at once.
     pub async fn transfer(&self, request: peer::TransferRequest) -> io::Result<peer::TransferReply> {
         let from = vote_from_wire(request.from.ok_or_else(|| invalid("a transfer without a vote"))?);
-        let query = TransferLeaderRequest::new(from, request.to, request.last.map(from_wire));
-        let reply = self.node.raft.handle_transfer_leader(query).await.map_err(fatal_to_io)?;
+        let rpc = TransferLeaderRequest::new(from, request.to, request.last.map(from_wire));
+        let reply = self.node.raft.handle_transfer_leader(rpc).await.map_err(fatal_to_io)?;
         Ok(peer::TransferReply {
             refused: reply
                 .err()

@@ -122,7 +122,7 @@ impl Store {
     }
 
     /// The cluster id and member id stored on `disk`, if there is a member. Blocks.
-    pub fn ids_in(disk: &dyn crate::Disk) -> Result<Option<(u64, u64)>> {
+    pub fn ids_in(disk: &dyn crate::engine::Disk) -> Result<Option<(u64, u64)>> {
         if !disk.dir().is_none_or(Self::has_begun) {
             return Ok(None);
         }

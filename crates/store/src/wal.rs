@@ -10,9 +10,9 @@ mod scrub;
 #[cfg(test)]
 mod tests;
 
+use crate::engine::delete_scheduler::Trash;
 use crate::engine::readback::damaged;
 use crate::engine::space::Space;
-use crate::engine::trash::Trash;
 use crate::engine::{Engine, Steps};
 use bytes::Bytes;
 use files::{FILE_HEADER_BYTES, Preallocator, Segment};
@@ -58,10 +58,10 @@ impl Wal {
     }
 
     /// Opens the log in a directory, creating it if necessary. A torn tail is removed; damage is an error.
-    pub fn open(dir: &Path, trash: Arc<Trash>) -> io::Result<Self> {
+    pub fn open(dir: &Path, deleter: Arc<Trash>) -> io::Result<Self> {
         crate::engine::private_dir(dir)?;
         let lock = files::lock(dir)?;
-        let (rows, writer) = recover(dir, trash)?;
+        let (rows, writer) = recover(dir, deleter)?;
         let rows = Arc::new(Mutex::new(Arc::new(rows)));
         Ok(Self { writer: Mutex::new(writer), dir: dir.to_owned(), rows, batch: Mutex::new(Batch::new()), _lock: lock })
     }
@@ -184,8 +184,8 @@ pub fn inspect_log(number: u32, bytes: &[u8]) -> io::Result<usize> {
 }
 
 /// Reads all segments in order, and rebuilds the index.
-fn recover(dir: &Path, trash: Arc<Trash>) -> io::Result<(Rows, Writer)> {
-    let numbers = files::list(dir, &trash)?;
+fn recover(dir: &Path, deleter: Arc<Trash>) -> io::Result<(Rows, Writer)> {
+    let numbers = files::list(dir, &deleter)?;
     let mut rows = Rows::default();
     let mut current: Option<(Segment, usize)> = None;
     let (mut spare, mut bytes, mut torn, mut tail) = (None, Vec::new(), Vec::new(), Vec::new());
@@ -214,7 +214,7 @@ fn recover(dir: &Path, trash: Arc<Trash>) -> io::Result<(Rows, Writer)> {
     }
     // Only now: it takes the next file to tell a torn tail from damage.
     torn.into_iter().try_for_each(|(file, part)| files::wipe(&file, part))?;
-    let mut preallocator = Preallocator::new(dir, spare, trash);
+    let mut preallocator = Preallocator::new(dir, spare, deleter);
     let (current, at) = match current {
         Some(current) => current,
         None => {

@@ -147,10 +147,10 @@ impl MembershipManager {
             return Err(Error::LastVoter);
         }
         // A member with a hung disk still responds, or even leads, but would block every write.
-        let mut call: FuturesUnordered<_> = voters.iter().map(|voter| self.is_caught_up(*voter)).collect();
+        let mut checks: FuturesUnordered<_> = voters.iter().map(|voter| self.is_caught_up(*voter)).collect();
         let (mut left, quorum) = (0, voters.len() / 2 + 1);
         while left < quorum
-            && let Some(is_caught_up) = call.next().await
+            && let Some(is_caught_up) = checks.next().await
         {
             left += usize::from(is_caught_up);
         }
@@ -181,10 +181,10 @@ impl MembershipManager {
     pub async fn transfer_to_one_of(&self, candidates: &BTreeSet<u64>) -> Result<()> {
         let voters: BTreeSet<u64> = self.node.raft.voter_ids().filter(|voter| candidates.contains(voter)).collect();
         let reachable = self.node.followers().into_iter().filter(|one| one.is_reachable && voters.contains(&one.id));
-        let mut call: FuturesUnordered<_> =
+        let mut checks: FuturesUnordered<_> =
             reachable.map(|one| self.is_caught_up(one.id).map(move |is_caught_up| (one.id, is_caught_up))).collect();
         let mut outcome = Ok(());
-        while let Some((id, is_caught_up)) = call.next().await {
+        while let Some((id, is_caught_up)) = checks.next().await {
             if is_caught_up {
                 return self.node.transfer(id).await;
             }

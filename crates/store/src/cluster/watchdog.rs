@@ -86,11 +86,11 @@ fn set_stalled(node: &RaftNode, is_stalled: bool) {
 /// disk.
 async fn further_than(node: &RaftNode, index: u64) -> BTreeSet<u64> {
     let leader = node.leadership.borrow().leader;
-    let call = match leader {
+    let peers = match leader {
         Some(leader) if leader != node.id => BTreeSet::from([leader]),
         Some(_) if node.log.committed_index() > index => node.other_voters(),
         _ => BTreeSet::new(),
     };
     let query = async |member| (node.peer_status(member, node.election_timeout).await?.applied > index).then_some(member);
-    join_all(call.into_iter().map(query)).await.into_iter().flatten().collect()
+    join_all(peers.into_iter().map(query)).await.into_iter().flatten().collect()
 }

@@ -75,16 +75,16 @@ mod tests {
         posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
         let mut bytes = vec![0; 4 * STEP_BYTES + 1];
         // The first call may also page in this code.
-        let [_, call] = [1, bytes.len()].map(|length| {
+        let [_, read_bytes] = [1, bytes.len()].map(|length| {
             let before = thread_io_counter("read_bytes");
             read_without_readahead(&file, &mut bytes[..length]).unwrap();
             thread_io_counter("read_bytes") - before
         });
         assert!(written.starts_with(&bytes));
-        if call == 0 {
+        if read_bytes == 0 {
             return eprintln!("skipped the readahead check: this file system is in memory");
         }
-        assert!(call < 5 * STEP_BYTES, "{call} bytes");
+        assert!(read_bytes < 5 * STEP_BYTES, "{read_bytes} bytes");
     }
 
     #[test]

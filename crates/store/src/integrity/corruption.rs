@@ -221,8 +221,8 @@ pub(crate) async fn drive(
 
 /// Whether any of `members` responds.
 async fn any_responds(node: &RaftNode, members: &BTreeSet<u64>) -> bool {
-    let call = members.iter().map(|member| node.peer_status(*member, node.election_timeout * 2));
-    futures::future::join_all(call).await.iter().any(Option::is_some)
+    let statuses = members.iter().map(|member| node.peer_status(*member, node.election_timeout * 2));
+    futures::future::join_all(statuses).await.iter().any(Option::is_some)
 }
 
 /// Compares all members at `revision`, which existed once `index` was applied.

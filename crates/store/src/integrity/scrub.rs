@@ -4,6 +4,7 @@
 use crate::cluster::membership::{MembershipManager, undamaged};
 use crate::engine::Engine;
 use crate::raft::node::RaftNode;
+use crate::runtime::failure::End;
 use crate::runtime::{CancelOnDrop, host};
 use crate::state::State;
 use crate::state::damage::is_damage;
@@ -115,7 +116,7 @@ impl Scrubber {
             );
         }
         self.members.try_transfer(&undamaged(&answers)).await;
-        self.node.failure.end(crate::End::Damaged(reason));
+        self.node.failure.end(End::Damaged(reason));
     }
 }
 

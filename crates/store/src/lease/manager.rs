@@ -145,11 +145,11 @@ impl LeaseManager {
                 },
                 Some(leader) => {
                     let within = deadline.saturating_duration_since(Instant::now()).min(self.node.election_timeout * 2);
-                    let call = match self.node.links.get(leader, Lane::Control) {
+                    let response = match self.node.links.get(leader, Lane::Control) {
                         Ok(link) => link.keep_alive(id, within).await,
                         Err(error) => Err(error),
                     };
-                    if let Ok(reply) = call {
+                    if let Ok(reply) = response {
                         match reply.failure.as_ref().map(Error::from_failure) {
                             None => return Ok(reply.granted),
                             Some(Error::NotLeader) => {}
@@ -173,11 +173,11 @@ impl LeaseManager {
                 Some(leader) if leader == self.node.id && self.node.has_leader_lease(&now) => return Ok(self.lessor.time_left(id)),
                 Some(leader) if leader != self.node.id => {
                     let within = deadline.saturating_duration_since(Instant::now()).min(self.node.election_timeout * 2);
-                    let call = match self.node.links.get(leader, Lane::Control) {
+                    let response = match self.node.links.get(leader, Lane::Control) {
                         Ok(link) => link.time_left(id, within).await,
                         Err(error) => Err(error),
                     };
-                    if let Ok(reply) = call
+                    if let Ok(reply) = response
                         && reply.failure.is_none()
                     {
                         return Ok((reply.granted > 0).then_some((reply.granted, reply.remaining)));

@@ -119,9 +119,9 @@ pub(crate) async fn drive(node: Arc<RaftNode>, state: Arc<State>, Timing { keep_
             node.log.raise_purge_target(ordered + 1);
         }
         let purge_target = node.log.purge_target();
-        let mut call = Ok(());
+        let mut triggered = Ok(());
         if snapshots.is_due(now, keep_bytes / SNAPSHOTS_PER_LOG, snapshot < purge_target && purge_target <= now.index) {
-            call = node.raft.trigger().snapshot().await;
+            triggered = node.raft.trigger().snapshot().await;
         }
         let earlier = &mut snapshots.earlier;
         earlier.retain(|then| then.index > purged);
@@ -142,9 +142,9 @@ pub(crate) async fn drive(node: Arc<RaftNode>, state: Arc<State>, Timing { keep_
         }
         if allowed > purged && has_flushed {
             ordered = allowed.max(ordered);
-            call = call.and(node.raft.trigger().purge_log(allowed).await);
+            triggered = triggered.and(node.raft.trigger().purge_log(allowed).await);
         }
-        if let Err(error) = call {
+        if let Err(error) = triggered {
             tracing::debug!(%error, "log purge skipped: the member is stopping");
         }
     }

@@ -23,19 +23,19 @@ const MISSES_PER_WARNING: u32 = 60;
 
 /// Probes the other members until this one stops. Each is probed independently, because a timeout is longer than the interval.
 pub(crate) async fn drive(node: Arc<RaftNode>) {
-    let (mut ticks, mut call, mut in_flight) = (Ticker::every(PROBE_INTERVAL, &node.stop), BTreeSet::new(), FuturesUnordered::new());
+    let (mut ticks, mut probing, mut in_flight) = (Ticker::every(PROBE_INTERVAL, &node.stop), BTreeSet::new(), FuturesUnordered::new());
     let mut had_quorum = true;
     loop {
         tokio::select! {
             biased;
             Some(id) = in_flight.next() => {
-                call.remove(&id);
+                probing.remove(&id);
             }
             is_running = ticks.next() => {
                 if !is_running {
                     return;
                 }
-                let due = node.others().into_iter().filter(|id| call.insert(*id));
+                let due = node.others().into_iter().filter(|id| probing.insert(*id));
                 in_flight.extend(due.map(|id| join3(probe(&node, id), preconnect(&node, id), probe_new_urls(&node, id)).map(move |_| id)));
             }
         }
@@ -57,7 +57,7 @@ pub(crate) async fn drive(node: Arc<RaftNode>) {
 }
 
 /// Returns a member's round-trip time and election timeout, if it responds.
-async fn time(node: &RaftNode, link: &dyn Link) -> Option<(Duration, Duration)> {
+async fn measure(node: &RaftNode, link: &dyn Link) -> Option<(Duration, Duration)> {
     let started = Instant::now();
     // The TTL of lease 0 is the cheapest request that only the intended member responds to.
     let millis = link.time_left(0, node.election_timeout * 2).await.ok()?.election_timeout_millis;
@@ -71,7 +71,7 @@ async fn preconnect(node: &RaftNode, member: u64) {
         && !node.leadership.borrow().is_leader
         && let Ok(link) = node.links.get(member, Lane::Log)
     {
-        time(node, link.as_ref()).await;
+        measure(node, link.as_ref()).await;
     }
 }
 
@@ -79,7 +79,7 @@ async fn preconnect(node: &RaftNode, member: u64) {
 async fn probe_new_urls(node: &RaftNode, member: u64) {
     let Some(urls) = node.links.pending_urls(member) else { return };
     let links: Vec<_> = urls.chunks(1).map(|url| node.links.once(member, url)).collect();
-    if join_all(links.iter().map(|link| time(node, link.as_ref()))).await.iter().any(Option::is_some) {
+    if join_all(links.iter().map(|link| measure(node, link.as_ref()))).await.iter().any(Option::is_some) {
         node.links.confirm_urls(member, urls);
     } else if node.links.peers.is_active(member) && node.links.count_miss(member).is_multiple_of(MISSES_PER_WARNING) {
         tracing::warn!(
@@ -93,7 +93,7 @@ async fn probe_new_urls(node: &RaftNode, member: u64) {
 
 async fn probe(node: &RaftNode, member: u64) {
     node.links.stay_within_reach(member);
-    let query = async || time(node, node.links.get(member, Lane::Control).ok()?.as_ref()).await;
+    let query = async || measure(node, node.links.get(member, Lane::Control).ok()?.as_ref()).await;
     let (was_active, mut took) = (node.links.peers.is_active(member), query().await);
     if took.is_some() && !was_active {
         // The first probe included the time to connect.

@@ -265,13 +265,13 @@ impl LinearizableReads {
         // The request is idempotent, so retry early: a silent leader may have been replaced.
         let within = deadline.saturating_duration_since(Instant::now()).min(self.node.election_timeout * 2);
         let mut leadership = self.node.leadership.subscribe();
-        let call = tokio::select! {
+        let response = tokio::select! {
             biased;
-            call = link.read_index(request, within) => call,
+            response = link.read_index(request, within) => response,
             // A partitioned leader would not respond, and all readers of this member wait for this request.
             () = replaced(&mut leadership, leader) => return Ok(Attempt::Again),
         };
-        match call {
+        match response {
             Ok(reply) => match reply.failure.as_ref().map(Error::from_failure) {
                 None => Ok(Attempt::Done(reply.index)),
                 Some(Error::NotLeader | Error::Timeout | Error::LeaderChanged | Error::Stopped) => Ok(Attempt::Again),

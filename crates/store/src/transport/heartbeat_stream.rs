@@ -116,9 +116,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn heartbeats_to_a_silent_member_are_bounded_in_number_and_time() {
         let (mut heartbeats, mut arrived, _answer) = heartbeats();
-        let call: Vec<_> = (0..2 * MAX_IN_FLIGHT).filter_map(|_| heartbeats.beat(AppendRequest::default()).ok()).collect();
-        let (sent, started) = ([call.len(), count(&mut arrived)], tokio::time::Instant::now());
-        assert!(futures::future::join_all(call).await.iter().all(Result::is_err));
+        let pending: Vec<_> = (0..2 * MAX_IN_FLIGHT).filter_map(|_| heartbeats.beat(AppendRequest::default()).ok()).collect();
+        let (sent, started) = ([pending.len(), count(&mut arrived)], tokio::time::Instant::now());
+        assert!(futures::future::join_all(pending).await.iter().all(Result::is_err));
         assert_eq!((sent, started.elapsed(), heartbeats.has_ended()), ([MAX_IN_FLIGHT; 2], TIMEOUT, true));
     }
 

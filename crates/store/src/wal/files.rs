@@ -5,9 +5,9 @@
 //! current one fills, in small steps with pauses as long as it stays ahead. Large batches gain nothing from zeros, so for them the rest of
 //! the file is only allocated.
 
+use crate::engine::delete_scheduler::Trash;
 use crate::engine::readback::{damaged, judged, read_without_readahead};
 use crate::engine::sync_dir;
-use crate::engine::trash::Trash;
 use nix::fcntl::{FallocateFlags, fallocate};
 use std::fs::{File, TryLockError};
 use std::ops::Range;
@@ -84,13 +84,13 @@ pub(super) fn lock(dir: &Path) -> io::Result<File> {
 }
 
 /// The numbers of a directory's segments, in order. Unfinished and recycled files are deleted.
-pub(super) fn list(dir: &Path, trash: &Trash) -> io::Result<Vec<u32>> {
+pub(super) fn list(dir: &Path, deleter: &Trash) -> io::Result<Vec<u32>> {
     let mut numbers = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         let extension = path.extension().and_then(|extension| extension.to_str());
         match extension {
-            Some(FRESH) => trash.remove(&path)?,
+            Some(FRESH) => deleter.remove(&path)?,
             Some(EXTENSION) => numbers.push(number(&path).ok_or_else(|| damaged(&path, "not the name of a log file"))?),
             _ => {}
         }
@@ -218,13 +218,13 @@ pub(super) struct Preallocator {
     long: usize,
     /// Files that wait to be recycled.
     old: Vec<(PathBuf, Arc<File>)>,
-    trash: Arc<Trash>,
+    deleter: Arc<Trash>,
 }
 
 impl Preallocator {
     /// `ready` is the next segment, if recovery has found one.
-    pub fn new(dir: &Path, ready: Option<Segment>, trash: Arc<Trash>) -> Self {
-        Self { dir: dir.to_owned(), ready, maker: None, due: Arc::default(), long: 0, old: Vec::new(), trash }
+    pub fn new(dir: &Path, ready: Option<Segment>, deleter: Arc<Trash>) -> Self {
+        Self { dir: dir.to_owned(), ready, maker: None, due: Arc::default(), long: 0, old: Vec::new(), deleter }
     }
 
     /// Starts preparing this segment, unless one is ready or in preparation.
@@ -274,7 +274,7 @@ impl Preallocator {
             } else {
                 // Close it first, so that the delete scheduler holds the last descriptor.
                 drop(file);
-                self.trash.remove(&path)?;
+                self.deleter.remove(&path)?;
             }
         }
         Ok(())

@@ -322,7 +322,7 @@ async fn member_reports_a_hung_log_even_while_it_applies() {
     let (store, node) = (cluster.store(leader), &cluster.nodes[leader]);
     node.faults.log.set(Some(Fault::Blocks));
     until("writes succeed, and it is stalled", async || store.put(put("k", "v"), None).await.is_ok() && store.is_stalled()).await;
-    assert!(store.status().errors.concat().contains("log does not answer"));
+    assert!(store.status().errors.concat().contains("log does not respond"));
     node.faults.clear();
     until("it has recovered", async || !store.is_stalled()).await;
     cluster.shutdown().await;

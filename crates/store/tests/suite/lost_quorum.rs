@@ -138,7 +138,7 @@ async fn empty_initial_member_does_not_bootstrap_next_to_a_forced_cluster() {
     force_new_cluster_on(&mut cluster, 0).await;
     cluster.set_disk(1, &MemoryDisk::default());
     let refusal = within(Store::start(cluster.config(1, PeerListen::Nowhere))).await.err().unwrap().to_string();
-    assert!(refusal.contains(&format!("has begun cluster {:x}", cluster.store(0).cluster_id())), "{refusal}");
+    assert!(refusal.contains(&format!("already belongs to cluster {:x}", cluster.store(0).cluster_id())), "{refusal}");
     cluster.shutdown().await;
 }
 

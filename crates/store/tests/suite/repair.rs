@@ -268,7 +268,7 @@ async fn member_with_a_corrupt_or_lost_log_keeps_its_id() {
         cluster.stop(n).await;
         if is_gone {
             fs::remove_dir_all(dir(&cluster, n).join("raft")).unwrap();
-            assert!(start_error(&cluster, n).await.contains("make a file raft.lost"));
+            assert!(start_error(&cluster, n).await.contains("create a file raft.lost"));
             fs::write(&lost, "").unwrap();
         } else {
             corrupt_log(&cluster, n);
@@ -350,7 +350,7 @@ async fn log_repair_waits_for_a_quorum_of_the_other_members() {
     let corrupted = fs::read(&log).unwrap();
     cluster.restart(0).await;
     let refused = start_error(&cluster, 1).await;
-    assert!(refused.contains("00000001.wal") && refused.contains("takes a quorum of the other members"), "{refused}");
+    assert!(refused.contains("00000001.wal") && refused.contains("needs a quorum of the other members"), "{refused}");
     assert!(fs::read(&log).unwrap() == corrupted && dir(&cluster, 1).join("state-1").exists(), "its data is untouched");
 
     for n in [2, 1] {

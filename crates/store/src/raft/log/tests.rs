@@ -5,7 +5,7 @@ use super::recovery::load;
 use super::*;
 use crate::data_dir::LOG_ENGINE;
 use crate::engine::Disk;
-use crate::engine::trash::Trash;
+use crate::engine::delete_scheduler::Trash;
 use crate::engine::{MemoryDisk, Purpose};
 use crate::runtime::failure::Failure;
 use crate::types::{Proposal, log_id};

@@ -58,8 +58,8 @@ impl<Q, A> Pipeline<Q, A> {
         if let Some(open) = guard.take().and_then(Open::if_alive) {
             return Ok(Slot { guard, open });
         }
-        let (requests, call) = mpsc::channel(1);
-        let responses = dial(ReceiverStream::new(call)).await?.into_inner();
+        let (requests, outgoing) = mpsc::channel(1);
+        let responses = dial(ReceiverStream::new(outgoing)).await?.into_inner();
         Ok(Slot { guard, open: Open::idle(requests, responses) })
     }
 }

@@ -62,7 +62,7 @@ impl Trash {
         let (waiting, (files, mut taken)) = (Arc::<AtomicU64>::default(), mpsc::channel(MAX_PENDING_FILES));
         let pending = Arc::downgrade(&waiting);
         let work = move || std::iter::from_fn(|| taken.blocking_recv()).for_each(|file| truncate_gradually(file, &pending));
-        let thread = std::thread::Builder::new().name("trash".into()).spawn(work);
+        let thread = std::thread::Builder::new().name("file-deleter".into()).spawn(work);
         Self { waiting, files, _thread: Joined(thread.ok()) }
     }
 
@@ -141,31 +141,31 @@ mod tests {
         file.metadata().unwrap().len()
     }
 
-    fn emptied(trash: &Trash) {
-        until_none(|| trash.waiting.load(Ordering::Relaxed));
+    fn emptied(deleter: &Trash) {
+        until_none(|| deleter.waiting.load(Ordering::Relaxed));
     }
 
     #[test]
     fn a_file_is_unlinked_at_once_and_truncated_in_steps() {
-        let (dir, trash, started) = (tempfile::tempdir().unwrap(), Trash::new(), Instant::now());
+        let (dir, deleter, started) = (tempfile::tempdir().unwrap(), Trash::new(), Instant::now());
         let (path, file) = made(dir.path(), "a", 3 * TRUNCATE_STEP_BYTES + 1);
-        trash.remove(&path).unwrap();
-        assert_eq!(trash.remove(&path).unwrap_err().kind(), io::ErrorKind::NotFound);
+        deleter.remove(&path).unwrap();
+        assert_eq!(deleter.remove(&path).unwrap_err().kind(), io::ErrorKind::NotFound);
         wait_until_truncated(&file);
-        emptied(&trash);
+        emptied(&deleter);
         assert!(started.elapsed() >= TRUNCATE_PAUSE * 4, "{:?}", started.elapsed());
     }
 
     #[test]
     fn hard_links_and_symlink_targets_are_not_truncated() {
-        let (dir, trash) = (tempfile::tempdir().unwrap(), Trash::new());
+        let (dir, deleter) = (tempfile::tempdir().unwrap(), Trash::new());
         let (path, file) = made(dir.path(), "a", 3 * TRUNCATE_STEP_BYTES);
         let [backup, pointer] = ["backup", "pointer"].map(|name| dir.path().join(name));
         fs::hard_link(&path, &backup).unwrap();
         std::os::unix::fs::symlink(&backup, &pointer).unwrap();
         for gone in [path, pointer] {
-            trash.remove(&gone).unwrap();
-            emptied(&trash);
+            deleter.remove(&gone).unwrap();
+            emptied(&deleter);
             assert_eq!(length(&file), 3 * TRUNCATE_STEP_BYTES);
         }
     }
@@ -173,14 +173,14 @@ mod tests {
     #[test]
     fn throttling_stops_with_a_large_backlog_a_full_disk_or_a_shutdown() {
         assert!(may_throttle(MAX_PENDING_BYTES, MIN_FREE_BYTES) && !may_throttle(TRUNCATE_STEP_BYTES, MIN_FREE_BYTES - 1));
-        let (dir, trash) = (tempfile::tempdir().unwrap(), Trash::new());
+        let (dir, deleter) = (tempfile::tempdir().unwrap(), Trash::new());
         let (path, much) = made(dir.path(), "a", MAX_PENDING_BYTES + 1);
-        trash.remove(&path).unwrap();
-        emptied(&trash);
+        deleter.remove(&path).unwrap();
+        emptied(&deleter);
         assert_eq!(length(&much), MAX_PENDING_BYTES + 1, "it was closed as it was");
         let (path, last) = made(dir.path(), "b", MAX_PENDING_BYTES);
-        trash.remove(&path).unwrap();
-        drop(trash);
+        deleter.remove(&path).unwrap();
+        drop(deleter);
         assert!(length(&last) > 0, "its steps were not waited for");
     }
 }
