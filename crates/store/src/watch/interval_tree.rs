@@ -29,7 +29,7 @@ impl Keys {
         Span::new(key, range_end)
     }
 
-    /// A sort key for the end: whether it is unbounded, the end key, and whether that key is included.
+    /// A sort key for the end: whether there is none, the end key, and whether that key is included.
     fn reach(&self) -> (bool, &[u8], bool) {
         match self.span() {
             Span::One(key) => (false, key, true),
