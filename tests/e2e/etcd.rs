@@ -238,7 +238,7 @@ async fn peer_certificate_must_match_the_source_address() {
                  --peer-client-cert-file DIR/elsewhere.crt --peer-client-key-file DIR/elsewhere.key --wait-cluster-ready-timeout 0";
     let mut cluster = Members::with("https", &flags.replace("DIR", dir.path().to_str().unwrap())).await;
     for member in 0..3 {
-        cluster.until_logged(member, "127.0.0.1 is none of them").await;
+        cluster.until_logged(member, "which does not match 127.0.0.1").await;
         cluster.until_logged(member, "there is no leader").await;
     }
     // It is enough that one member of each pair accepts the other's connections.

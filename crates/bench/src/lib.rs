@@ -28,8 +28,6 @@ pub use link_proxy::Detour;
 pub use measure::{Measurement, at_share};
 pub use port::Port;
 pub use process::peak_bytes;
-// DELETE-WHEN-UNUSED
-pub use tail_latency as calm;
 pub use upstream::KubeApiserver;
 pub use workload::Workload;
 

@@ -22,17 +22,15 @@ pub mod volumes;
 pub use clock::Clock;
 pub use error::{Context, RequestError, is_gone, is_unavailable};
 pub use events::{EventKind, Recorder};
-pub use reflector::{reflect, retry_watch};
-// DELETE-WHEN-UNUSED
 pub use informer::{Change, Index, Informer, Key, Subscription};
 pub use informers::{Informers, MetadataInformer};
 pub use metadata::PartialObjectMetadata;
 pub use metrics::register_metrics;
 pub use objects::{Deletion, Kind, Objects};
 pub use panics::{persist, survive};
-pub use queue::{Next, Queue, exponential_backoff};
+pub use queue::{Next, Queue};
+pub use reflector::{reflect, retry_watch};
 pub use remote::{ClientIdentity, RemoteConfig, RemoteError, Servers, from_kubeconfig, remote, server_name};
-pub use scheduling as demands;
 
 use http::{Request, Response};
 use kube::client::Body;

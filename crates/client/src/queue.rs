@@ -208,12 +208,6 @@ impl<K: Clone + Eq + Hash + Debug> Queue<K> {
     }
 }
 
-/// `first` doubled `doublings` times, up to `max`.
-// DELETE-WHEN-UNUSED
-pub fn exponential_backoff(first: Duration, max: Duration, doublings: u32) -> Duration {
-    Backoff::new(first, max).delay(doublings)
-}
-
 /// Whether a key's failure number `failures` deserves a warning.
 fn should_warn(error: &RequestError, failures: u32) -> bool {
     if error.is_namespace_terminating() {

@@ -7,7 +7,6 @@
 //! This crate must not depend on a clock, socket, file, random number generator or async runtime. Times and ids arrive in the command, so
 //! that every member computes the same state from the same log.
 
-mod answers;
 mod auth;
 mod by_revision;
 mod compact;
@@ -32,7 +31,6 @@ mod txn;
 mod validate;
 mod write;
 
-pub use answers::Answers;
 pub use auth::{Access, AuthState, Permissions, RightsCache, TokenChange, names_keys};
 pub use count_cache::{Census, Counts};
 pub use error::{Code, Error, Result};

@@ -255,7 +255,7 @@ impl Handler {
             applied: at.index,
             revision: at.revision,
             digests: at.digests.into_iter().flatten().collect(),
-            lacks_room: self.space.is_disk_full(),
+            is_disk_full: self.space.is_disk_full(),
             damaged: is_unfit_source(&self.node, &self.state),
         }
     }

@@ -56,7 +56,6 @@ pub use runtime::host::Host;
 pub use snapshot::info::SnapshotInfo;
 pub use store::Store;
 pub use store::status::Status;
-pub use transport::coalescer::{Outbox, Postman, outbox};
 pub use transport::link::{Lane, Link, LinkError, LinkResult, Transport};
 pub use transport::peers::Peer;
 pub use tricorn_mvcc as mvcc;

@@ -1,7 +1,6 @@
 //! Connections between members: the [`link::Transport`] interface, its gRPC implementation, and what is known about each peer.
 
 pub(crate) mod bind;
-pub(crate) mod coalescer;
 pub(crate) mod grpc;
 pub(crate) mod heartbeat_stream;
 pub(crate) mod link;

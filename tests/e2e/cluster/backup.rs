@@ -20,7 +20,7 @@ async fn snapshot_restores_a_lost_cluster() {
     let diagnostics = cluster.dump_on_failure();
     let tricorn = async |arguments: &[&str]| run(binary(), arguments, &[("KUBECONFIG", &cluster.testbed.kubeconfig())]).await;
     cluster.kubectl("create configmap before").await.ok();
-    assert!(tricorn(&["quota"]).await.ok().contains("no bound"));
+    assert!(tricorn(&["quota"]).await.ok().contains("no limit"));
     tricorn(&["quota", "10737418240"]).await.ok();
     // The quota and the snapshot come from the local state of whichever server gets the request.
     cluster.until_caught_up().await;

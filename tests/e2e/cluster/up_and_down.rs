@@ -92,7 +92,7 @@ async fn one_command_brings_a_cluster_up_and_another_takes_it_down() {
     let other = temporary.path().join("other");
     let other = other.to_str().unwrap();
     tricorn(&["up", "--data-dir", other, "--api-port", &port]).await.fails(1, &["taken by another program", "--api-port"]);
-    tricorn(&["host", "kill", "s9", "--data-dir", &data]).await.fails(1, &["no host is called s9", "s1"]);
+    tricorn(&["host", "kill", "s9", "--data-dir", &data]).await.fails(1, &["unknown host s9", "s1"]);
 
     tricorn(&["down", "--data-dir", &data]).await.ok();
     assert_eq!(leftovers(&dir), before);
@@ -182,7 +182,7 @@ async fn wrong_usage_gets_a_helpful_error() {
     let data = data.to_str().unwrap();
     tricorn(&["sever"]).await.fails(2, &["server"]);
     std::fs::write(dir.path().join("letter"), "").unwrap();
-    tricorn(&["up", "--detach", "--data-dir", dir.path().to_str().unwrap()]).await.fails(1, &["holds other things than a cluster"]);
+    tricorn(&["up", "--detach", "--data-dir", dir.path().to_str().unwrap()]).await.fails(1, &["is not a cluster's data directory"]);
     tricorn(&["up", "--servers", "many"]).await.fails(2, &["--servers"]);
     // Use free ports, because another test may be using the default ones.
     let [api, etcd, peer] = free_ports();

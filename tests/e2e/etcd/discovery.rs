@@ -78,7 +78,7 @@ async fn members_are_found_in_the_dns() {
     assert!(ports.iter().all(|port| listed.contains(&format!("http://localhost:{port},"))), "{listed}");
 
     for (name, refusal) in [
-        ("late", "has begun cluster"),
+        ("late", "already belongs to cluster"),
         ("mixed", "all members must be https, or all http"),
         ("blue", "cannot find local etcd member in SRV records"),
         ("none", "there are no SRV records for _etcd-server-none._tcp.etcd"),

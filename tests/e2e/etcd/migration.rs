@@ -49,7 +49,7 @@ async fn add_a_learner(cluster: &Members) {
 
 #[tokio::test]
 async fn cluster_is_migrated_member_by_member() {
-    const WAITS: &str = "waiting until Tricorn runs in the place of etcd on all voters";
+    const WAITS: &str = "waiting until Tricorn runs in place of etcd on all voters";
     let mut cluster = Members::of_etcd("--snapshot-count 5").await;
     for n in 0..8 {
         put(&cluster, n % 3, &format!("/early/{n}")).await;
@@ -93,7 +93,7 @@ async fn cluster_is_migrated_member_by_member() {
     std::fs::rename(backup, cluster.scratch("m2")).unwrap();
     cluster.start_again(2);
     let (_, text) = cluster.exited(2).await;
-    assert!(text.contains("has gone on from another copy of these files"), "{text}");
+    assert!(text.contains("has continued from another copy of these files"), "{text}");
     // So would an empty directory, even though its flags derive different ids than the cluster has.
     std::fs::remove_dir_all(cluster.scratch("m2")).unwrap();
     cluster.start_again(2);

@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tricorn_client::streams::keep_alive;
-use tricorn_store::outbox;
+use tricorn_net::coalesce_writes;
 
 /// A TLS handshake takes at most this long.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -106,7 +106,7 @@ async fn connection(
     // Coalesce writes, so that the events of many watches share a system call. Not for HTTP/1: an upgrade takes over the connection, and
     // nothing would flush the buffer then.
     if is_http2 {
-        let (stream, flusher) = outbox(stream);
+        let (stream, flusher) = coalesce_writes(stream);
         tokio::select! {
             () = flusher.stuck(WRITE_STALL_TIMEOUT) => tracing::debug!(%peer, "closing a connection whose client stopped reading"),
             () = flusher.serve(serve_api(api.server, stream, peer, user, stop)) => {}

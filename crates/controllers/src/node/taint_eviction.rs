@@ -9,7 +9,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use parking_lot::Mutex;
 use serde_json::json;
-use tricorn_client::demands::tolerates;
+use tricorn_client::scheduling::tolerates;
 use tricorn_client::{Change, Clock, Deletion, EventKind, Informer, Key, Next, Objects, Recorder, RequestError};
 
 use super::taints;

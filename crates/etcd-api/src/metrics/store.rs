@@ -113,6 +113,11 @@ fn encode_counters(out: &mut Encoder<'_>, counters: &Counters) -> fmt::Result {
         ("etcd_server_slow_apply_total", "Batches of entries that took over 0.1 s to apply.", &counters.slow_applies),
         ("etcd_server_slow_read_indexes_total", "Read index requests that took over 0.5 s.", &counters.slow_read_indexes),
         ("tricorn_store_damaged_logs_total", "Scrubs that found corruption in the WAL.", &counters.damaged_logs),
+        (
+            "tricorn_store_log_reversions_total",
+            "Times that a follower lost log entries that it had acknowledged.",
+            &counters.log_reversions,
+        ),
         ("tricorn_store_scrubbed_bytes_total", "Bytes read by scrubs.", &counters.scrubbed_bytes),
         ("tricorn_store_scrubs_total", "Scrubs that read all database and WAL files, or found corruption.", &counters.scrubs),
         ("tricorn_store_slow_watchers_total", "Times that a watch fell behind and caught up from history.", &counters.slow_watchers),

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
-use tricorn_store::outbox;
+use tricorn_net::coalesce_writes;
 
 use super::call_metrics::CallRecorder;
 use super::client_stream::ClientStream;
@@ -121,7 +121,7 @@ impl ConnectionServer {
     async fn serve_http(self: &Arc<Self>, stream: impl Socket + 'static, name: Option<ClientName>, watcher: Watcher) {
         let stream = ClientStream::new(AuthorityRepair::new(stream), self.metrics.clone(), HANDSHAKE_TIMEOUT);
         let has_called = stream.has_called.clone();
-        let (stream, flusher) = outbox(stream);
+        let (stream, flusher) = coalesce_writes(stream);
         let mut builder = Builder::new(TokioExecutor::new());
         builder.http1().timer(TokioTimer::new()).header_read_timeout(self.config.idle_timeout);
         builder

@@ -1,6 +1,6 @@
 //! Applies `nodeSelector` and node affinity.
 
-use tricorn_client::demands::{matches_demands, matches_term};
+use tricorn_client::scheduling::{matches_demands, matches_term};
 
 use crate::cache::{Cache, NodeInfo, PodInfo};
 use crate::framework::{ClusterEvent, Plugin, PreFilterResult, Rejection, Scorer, filter_with, normalize};

@@ -1,7 +1,7 @@
 //! Rejects cordoned nodes, unless the pod tolerates the taint that stands for `spec.unschedulable`.
 
 use k8s_openapi::api::core::v1::Taint;
-use tricorn_client::demands::tolerates;
+use tricorn_client::scheduling::tolerates;
 
 use crate::cache::{Cache, PodInfo};
 use crate::framework::{ClusterEvent, Plugin, PreFilterResult, Rejection, filter_with};

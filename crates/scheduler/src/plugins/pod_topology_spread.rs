@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use kube::ResourceExt;
 use kube::core::{Expression, Selector, SelectorExt};
 use tricorn_client::Key;
-use tricorn_client::demands::{matches_demands, selector_taking, untolerated};
+use tricorn_client::scheduling::{matches_demands, selector_taking, untolerated};
 
 use crate::cache::{Cache, NodeInfo, PodInfo, SpreadConstraint, parse_selector};
 use crate::framework::{ClusterEvent, Filter, MAX_SCORE, Plugin, PreFilterResult, Rejection, Scorer};

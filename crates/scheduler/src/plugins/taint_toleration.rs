@@ -1,6 +1,6 @@
 //! Rejects nodes with taints that the pod does not tolerate, and prefers nodes with fewer `PreferNoSchedule` taints.
 
-use tricorn_client::demands::{tolerates, untolerated};
+use tricorn_client::scheduling::{tolerates, untolerated};
 
 use crate::cache::{Cache, NodeInfo, PodInfo};
 use crate::framework::{ClusterEvent, Plugin, PreFilterResult, Rejection, Scorer, filter_with, normalize_reversed};

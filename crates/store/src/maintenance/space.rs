@@ -124,7 +124,7 @@ impl SpaceManager {
     /// Whether the responding voters with free space, including this one, are a quorum. `None` if too few respond to be one at all.
     async fn quorum_has_space(&self) -> Option<bool> {
         let lacks: Vec<bool> =
-            self.node.voter_statuses().await.iter().map(|(_, group)| group.lacks_room).chain([self.is_disk_full()]).collect();
+            self.node.voter_statuses().await.iter().map(|(_, group)| group.is_disk_full).chain([self.is_disk_full()]).collect();
         let is_quorum = |voters: usize| voters * 2 > self.node.raft.voter_ids().count();
         is_quorum(lacks.len()).then(|| is_quorum(lacks.iter().filter(|lacks| !**lacks).count()))
     }

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
-use tricorn_client::demands::{matches_demands, untolerated};
+use tricorn_client::scheduling::{matches_demands, untolerated};
 
 use crate::apps::deployment::resolve_int_or_percent;
 use crate::apps::history::REVISION_HASH_LABEL;

@@ -5,10 +5,10 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use serde::Serialize;
-use tricorn_bench::calm::{self, Calm};
 use tricorn_bench::compare::{self, Comparison};
 use tricorn_bench::failover::{self, Loss};
 use tricorn_bench::kv::Load;
+use tricorn_bench::tail_latency::{self, Calm};
 use tricorn_bench::{EtcdCluster, Steps, Workload, at_share};
 
 use super::client_memory::{self, ClientMemoryResults};
@@ -61,7 +61,7 @@ pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<StoreRe
     for (number, side @ (name, ..)) in sides.into_iter().enumerate() {
         let mut cluster = start(side, "maintenance").await?;
         progress(&format!("{name}: latency during maintenance"));
-        tail_latencies.push(calm::run(&mut cluster, STEADY_LOAD).await.with_context(|| name)?);
+        tail_latencies.push(tail_latency::run(&mut cluster, STEADY_LOAD).await.with_context(|| name)?);
         progress(&format!("{name}: killing the leader {0} times, and pausing it {0} times", args.store_kills));
         for (loss, times) in [(Loss::Process, &mut first_write_ms), (Loss::Silence, &mut first_write_after_silence_ms)] {
             times[number] = failover::first_writes(&mut cluster, loss, args.store_kills).await.with_context(|| name)?;

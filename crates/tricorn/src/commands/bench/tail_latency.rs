@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 use tricorn_bench::EtcdCluster;
 use tricorn_bench::Steps;
-use tricorn_bench::calm::{self, Calm, EvenLoad};
+use tricorn_bench::tail_latency::{self, Calm, EvenLoad};
 
 use super::stores::MEMBERS;
 
@@ -45,10 +45,10 @@ pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<TailLat
             progress(&format!("{side}: latency during maintenance, round {round} of {}", args.rounds));
             let data = tempfile::tempdir_in(dir).context("create a directory for the members")?;
             let mut cluster = EtcdCluster::start(program, action, data.path(), MEMBERS).await.context(side)?;
-            runs.push(Run { side, latency: calm::run(&mut cluster, STEADY_LOAD).await.context(side)? });
+            runs.push(Run { side, latency: tail_latency::run(&mut cluster, STEADY_LOAD).await.context(side)? });
         }
         progress(&format!("no store: plain fsyncs, round {round} of {}", args.rounds));
-        runs.push(Run { side: "none", latency: calm::bare(dir, STEADY_LOAD).await? });
+        runs.push(Run { side: "none", latency: tail_latency::bare(dir, STEADY_LOAD).await? });
     }
     Ok(TailLatencyResults(runs))
 }

@@ -75,19 +75,16 @@ impl<S: AsyncWrite + Unpin> Pipe<S> {
 }
 
 /// The half of a coalesced connection that HTTP reads and writes.
-// RENAME: CoalescedStream
-pub struct Outbox<S>(Arc<Mutex<Pipe<S>>>);
+pub struct CoalescedStream<S>(Arc<Mutex<Pipe<S>>>);
 
 /// The half that flushes the buffer.
-// RENAME: Flusher
-pub struct Postman<S>(Arc<Mutex<Pipe<S>>>);
+pub struct Flusher<S>(Arc<Mutex<Pipe<S>>>);
 
 /// Wraps a connection so that its writes are coalesced.
-// RENAME: coalesce_writes
-pub fn outbox<S>(stream: S) -> (Outbox<S>, Postman<S>) {
+pub fn coalesced<S>(stream: S) -> (CoalescedStream<S>, Flusher<S>) {
     let pipe = Pipe { stream, out: Cursor::default(), last: 0, needs_flush: false, yielded: false, full: None, broken: None };
     let pipe = Arc::new(Mutex::new(pipe));
-    (Outbox(pipe.clone()), Postman(pipe))
+    (CoalescedStream(pipe.clone()), Flusher(pipe))
 }
 
 fn lock<S>(pipe: &Mutex<Pipe<S>>) -> MutexGuard<'_, Pipe<S>> {
@@ -95,7 +92,7 @@ fn lock<S>(pipe: &Mutex<Pipe<S>>) -> MutexGuard<'_, Pipe<S>> {
     pipe.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl<S: AsyncWrite + Unpin> Postman<S> {
+impl<S: AsyncWrite + Unpin> Flusher<S> {
     /// Runs `work`, which uses the other half, and flushes its output after each poll.
     pub async fn serve<T>(self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
@@ -150,7 +147,7 @@ impl<S: AsyncWrite + Unpin> Postman<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Outbox<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for CoalescedStream<S> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let mut pipe = lock(&self.0);
         match (Pin::new(&mut pipe.stream).poll_read(context, buffer), pipe.broken) {
@@ -160,7 +157,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Outbox<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Outbox<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescedStream<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }
@@ -230,7 +227,7 @@ mod tests {
     #[tokio::test]
     async fn full_frames_are_coalesced_up_to_a_limit() {
         let calls = Arc::new(AtomicUsize::new(0));
-        let (mut coalesced, flusher) = outbox(Calls(calls.clone()));
+        let (mut coalesced, flusher) = coalesce_writes(Calls(calls.clone()));
         let frame = vec![7; 9 + (16 << 10)];
         let written = async move {
             for _ in 0..6 {
@@ -244,7 +241,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_buffer_shrinks_after_a_burst() {
-        let (mut coalesced, flusher) = outbox(tokio::io::sink());
+        let (mut coalesced, flusher) = coalesce_writes(tokio::io::sink());
         flusher.serve(coalesced.write_all(&[7; LARGE_BYTES - 1])).await.unwrap();
         assert!(lock(&coalesced.0).out.get_ref().capacity() <= RETAINED_BYTES);
     }
@@ -252,7 +249,7 @@ mod tests {
     #[tokio::test]
     async fn writes_of_any_size_arrive_in_order() {
         let (near, mut far) = tokio::io::duplex(1000);
-        let (mut coalesced, flusher) = outbox(near);
+        let (mut coalesced, flusher) = coalesce_writes(near);
         let wanted: Vec<u8> = (0..300_000u32).map(|n| n.to_be_bytes()[3]).collect();
         let sent = wanted.clone();
         let writing = tokio::spawn(flusher.serve(async move {
@@ -274,7 +271,7 @@ mod tests {
     async fn a_buffering_stream_is_flushed() {
         for size in [3_000, LARGE_BYTES, 3 * LARGE_BYTES] {
             let (near, mut far) = tokio::io::duplex(1000);
-            let (mut coalesced, flusher) = outbox(tokio::io::BufWriter::with_capacity(2 * LARGE_BYTES, near));
+            let (mut coalesced, flusher) = coalesce_writes(tokio::io::BufWriter::with_capacity(2 * LARGE_BYTES, near));
             let serving = tokio::spawn(flusher.serve(async move {
                 coalesced.write_all(&vec![7; size]).await.unwrap();
                 coalesced.flush().await.unwrap();
@@ -293,7 +290,7 @@ mod tests {
     #[test]
     fn a_broken_stream_causes_neither_a_busy_loop_nor_a_hang() {
         let ((silent, _speaker), (deaf, _)) = (tokio::io::duplex(1), tokio::io::duplex(1));
-        let (mut coalesced, flusher) = outbox(tokio::io::join(silent, deaf));
+        let (mut coalesced, flusher) = coalesce_writes(tokio::io::join(silent, deaf));
         let mut polls = 0;
         let work = poll_fn(|context| {
             if polls == 0 {
@@ -314,7 +311,7 @@ mod tests {
         const TIMEOUT: Duration = Duration::from_secs(10);
         for size in [5_000, 2 * LARGE_BYTES] {
             let (near, mut far) = tokio::io::duplex(1000);
-            let (mut coalesced, flusher) = outbox(near);
+            let (mut coalesced, flusher) = coalesce_writes(near);
             let (stuck, started) = (flusher.stuck(TIMEOUT), Instant::now());
             let quiet_then_busy = async {
                 tokio::time::sleep(TIMEOUT * 3).await;
@@ -340,7 +337,7 @@ mod tests {
     #[tokio::test]
     async fn output_is_sent_without_a_flush_and_errors_are_reported() {
         let (near, mut far) = tokio::io::duplex(1000);
-        let (mut coalesced, flusher) = outbox(near);
+        let (mut coalesced, flusher) = coalesce_writes(near);
         let serving = tokio::spawn(flusher.serve(async move {
             coalesced.write_all(b"ping").await.unwrap();
             let mut response = [0; 4];
