@@ -81,7 +81,7 @@ pub struct CoalescedStream<S>(Arc<Mutex<Pipe<S>>>);
 pub struct Flusher<S>(Arc<Mutex<Pipe<S>>>);
 
 /// Wraps a connection so that its writes are coalesced.
-pub fn coalesced<S>(stream: S) -> (CoalescedStream<S>, Flusher<S>) {
+pub fn coalesce_writes<S>(stream: S) -> (CoalescedStream<S>, Flusher<S>) {
     let pipe = Pipe { stream, out: Cursor::default(), last: 0, needs_flush: false, yielded: false, full: None, broken: None };
     let pipe = Arc::new(Mutex::new(pipe));
     (CoalescedStream(pipe.clone()), Flusher(pipe))
