@@ -6,7 +6,7 @@ use crate::check::corruption::CORRUPT;
 use crate::check::{Finding, Validity, Verdict};
 use crate::nemesis::UPGRADE;
 use std::path::PathBuf;
-use tricorn_testbed::ENDED;
+use tricorn_testbed::EXIT_LOG_PREFIX;
 
 /// Panic messages of Rust and Go.
 const PANICS: [&str; 3] = ["panicked at", "panic: ", "fatal error: "];
@@ -42,7 +42,7 @@ fn problems(name: &str, log: &str, excuses: Excuses) -> Vec<String> {
     let (mut found, mut has_disk_failed, mut last_line) = (Vec::new(), false, "");
     for line in log.lines().filter(|line| !line.is_empty()) {
         let mentions = |any: &[&str]| any.iter().any(|words| line.contains(words));
-        if let Some(end) = line.strip_prefix(ENDED) {
+        if let Some(end) = line.strip_prefix(EXIT_LOG_PREFIX) {
             let may_fail = std::mem::take(&mut has_disk_failed) || excuses.corrupted || excuses.downgraded;
             if mentions(&SIGNALS) {
                 found.push(format!("{name} crashed{end}"));
@@ -83,7 +83,7 @@ mod tests {
     /// Whether this log of `n1` passes after a run with one fault.
     fn passes(log: &str, (f, value): (&str, Value)) -> bool {
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), log.replace("ENDED", ENDED)).unwrap();
+        std::fs::write(file.path(), log.replace("ENDED", EXIT_LOG_PREFIX)).unwrap();
         let fault = Interval { f: f.into(), begin: 0, done: 0, end: None, value, index: 0 };
         check(&[("n1".to_owned(), file.path().to_owned())], &[fault]).valid == Validity::Valid
     }

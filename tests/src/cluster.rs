@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::RwLockWriteGuard;
 use tricorn_testbed::{
-    Cluster, ClusterConfig, Leaves, Network, Silent, StateFile, Status, cut_power, exec_command, is_root, remove_data, status,
+    Cluster, ClusterConfig, Network, Silent, StateFile, Status, Survives, cut_power, exec_command, is_root, remove_data, status,
 };
 
 use crate::command::{CommandOutput, binary, run, run_within};
@@ -87,7 +87,7 @@ impl TestCluster {
     ///
     /// # Panics
     /// If that fails.
-    pub async fn cut_power(&self, leaves: Leaves) {
+    pub async fn cut_power(&self, leaves: Survives) {
         cut_power(self.file(), &["w1".into()], leaves).await.unwrap();
     }
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio::sync::RwLockReadGuard;
-use tricorn_testbed::{Disk, Leaves};
+use tricorn_testbed::{Disk, Survives};
 
 use crate::command::{CommandOutput, binary, run};
 use crate::disk::can_mount;
@@ -119,7 +119,7 @@ impl Members {
     ///
     /// # Panics
     /// If a member is not running or has not mounted its disk yet.
-    pub async fn cut_power(&mut self, leaves: Leaves) {
+    pub async fn cut_power(&mut self, leaves: Survives) {
         let processes: Vec<u32> = self.members.iter().map(|(_, child)| child.id().unwrap()).collect();
         // Only stop them for now: a disk that is unmounted by its process's exit is flushed first.
         run("sh", &["-c", &processes.iter().fold("kill -STOP".to_owned(), |line, process| format!("{line} {process}"))], &[]).await.ok();

@@ -1,17 +1,17 @@
 //! Free ports on loopback.
 
 use parking_lot::Mutex;
-use tricorn_bench::Port;
+use tricorn_bench::ReservedPort;
 
 /// Reservations last until all tests end, because servers restart on their ports.
-static RESERVED: Mutex<Vec<Port>> = Mutex::new(Vec::new());
+static RESERVED: Mutex<Vec<ReservedPort>> = Mutex::new(Vec::new());
 
 /// Reserves `N` distinct ports.
 ///
 /// # Panics
 /// If there are no free ports.
 pub fn free_ports<const N: usize>() -> [String; N] {
-    let ports = [(); N].map(|()| Port::reserve().unwrap());
+    let ports = [(); N].map(|()| ReservedPort::reserve().unwrap());
     let numbers = ports.each_ref().map(|port| port.address().port().to_string());
     RESERVED.lock().extend(ports);
     numbers

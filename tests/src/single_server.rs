@@ -7,7 +7,7 @@ use etcd_client::{Certificate, Client, CompactionOptions, ConnectOptions, Identi
 use tempfile::TempDir;
 use tokio::process::Child;
 use tokio::sync::RwLockReadGuard;
-use tricorn_bench::Detour;
+use tricorn_bench::LinkProxy;
 
 use crate::machine_lock::{lock_shared, lower_priority};
 use crate::members::spawn;
@@ -26,7 +26,7 @@ pub struct SingleServer {
     etcd: String,
     arguments: Vec<String>,
     server: Child,
-    _detours: Vec<Detour>,
+    _detours: Vec<LinkProxy>,
     _lock: Option<RwLockReadGuard<'static, ()>>,
 }
 
@@ -90,7 +90,7 @@ impl SingleServer {
             let after = |flag| arguments.iter().position(|word| word == flag).expect("the flag") + 1;
             let detours = [("--api-port", Duration::ZERO), ("--peer-port", ROUND_TRIP)].map(|(flag, round_trip)| {
                 let port: u16 = arguments[after(flag)].parse().expect("a port");
-                Detour::between(([127, 0, 0, 2], port).into(), ([127, 0, 0, 1], port).into(), round_trip).expect("a detour")
+                LinkProxy::between(([127, 0, 0, 2], port).into(), ([127, 0, 0, 1], port).into(), round_trip).expect("a detour")
             });
             let advertised = after("--advertise-address");
             arguments[advertised] = "127.0.0.2".into();
@@ -131,7 +131,7 @@ impl SingleServer {
 
     /// Starts a server. `add_proxies` may put proxies in front of its ports and advertise them in its arguments.
     async fn with_proxies(
-        add_proxies: impl FnOnce(&mut [String]) -> Vec<Detour>,
+        add_proxies: impl FnOnce(&mut [String]) -> Vec<LinkProxy>,
         flags: &[&str],
         lock: Option<RwLockReadGuard<'static, ()>>,
     ) -> Self {
@@ -197,7 +197,7 @@ impl SingleServer {
     /// # Panics
     /// If the kernel does not report it.
     pub fn peak_memory_bytes(&self) -> u64 {
-        tricorn_bench::peak_bytes(self.pid()).expect("the server's peak memory")
+        tricorn_bench::peak_rss_bytes(self.pid()).expect("the server's peak memory")
     }
 
     /// A path in the test's temporary directory.

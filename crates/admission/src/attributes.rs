@@ -32,8 +32,7 @@ impl Operation {
 
 /// The attributes of a request under admission, and the warnings and audit annotations that plugins add.
 #[derive(Clone, Debug)]
-// RENAME: AdmissionAttributes
-pub struct Request<'a> {
+pub struct AdmissionAttributes<'a> {
     /// The operation.
     pub operation: Operation,
     /// The kind of `object`.
@@ -62,7 +61,7 @@ pub struct Request<'a> {
     pub annotations: Vec<(&'static str, String)>,
 }
 
-impl<'a> Request<'a> {
+impl<'a> AdmissionAttributes<'a> {
     /// Creates attributes without objects. The caller sets the remaining fields.
     pub fn new(
         operation: Operation,

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use tricorn_meta::Status;
 
 use crate::plugins::{self, Charges, NamespaceLifecycle, ResourceQuota};
-use crate::{Objects, Operation, Plugin, Request};
+use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin};
 
 /// Texts for `Warning` headers.
 pub type Warnings = Vec<String>;
@@ -15,10 +15,10 @@ pub type Warnings = Vec<String>;
 #[async_trait]
 pub trait ExternalAdmission: Send + Sync {
     /// Mutating policies, then mutating webhooks.
-    async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status>;
+    async fn mutate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status>;
 
     /// Validating policies, then validating webhooks.
-    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status>;
+    async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status>;
 }
 
 /// The admission chain.
@@ -64,7 +64,7 @@ impl Chain {
     }
 
     /// Runs the mutating phase.
-    pub async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    pub async fn mutate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         for plugin in &self.plugins {
             if plugin.mutates(request) {
                 plugin.mutate(request, cluster).await?;
@@ -77,7 +77,7 @@ impl Chain {
     }
 
     /// Runs the validating phase. Call it after schema validation.
-    pub async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    pub async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         for plugin in &self.plugins {
             if plugin.validates(request) {
                 plugin.validate(request, cluster).await?;
@@ -92,7 +92,7 @@ impl Chain {
     /// Checks the request against the namespace's quotas and computes their new usage.
     ///
     /// Call it last, so that a rejected request is not charged, and again whenever a precondition of the result fails in the store.
-    pub async fn charge(&self, request: &Request<'_>, cluster: &dyn Objects) -> Result<Charges, Status> {
+    pub async fn charge(&self, request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<Charges, Status> {
         let is_new = request.operation == Operation::Create && NamespaceLifecycle.mutates(request);
         let namespace = if is_new && self.plugins.iter().any(|plugin| plugin.name() == NamespaceLifecycle::NAME) {
             Some(NamespaceLifecycle::check_namespace(request, cluster).await?)
@@ -107,7 +107,7 @@ impl Chain {
     }
 
     /// Runs both phases without charging quotas, and returns the warnings.
-    pub async fn admit(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<Warnings, Status> {
+    pub async fn admit(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<Warnings, Status> {
         self.mutate(request, cluster).await?;
         self.validate(request, cluster).await?;
         Ok(std::mem::take(&mut request.warnings))

@@ -9,8 +9,7 @@ use tricorn_meta::Status;
 
 /// Objects at one revision of the store.
 #[derive(Debug, Clone, Default)]
-// RENAME: ObjectList
-pub struct List {
+pub struct ObjectList {
     /// The objects.
     pub items: Vec<Arc<Value>>,
     /// The revision of the list. Later writes are not included.
@@ -18,14 +17,12 @@ pub struct List {
 }
 
 /// A callback that is called for each object.
-// RENAME: ObjectVisitor
-pub type See<'a> = &'a mut (dyn FnMut(&Value) + Send);
+pub type ObjectVisitor<'a> = &'a mut (dyn FnMut(&Value) + Send);
 
 /// Read access to the cluster, implemented by the API server. Its watch caches include all writes through this server, but may lag behind writes
 /// through other servers.
 #[async_trait]
-// RENAME: ClusterReader
-pub trait Objects: Send + Sync {
+pub trait ClusterReader: Send + Sync {
     /// Reads one object from the watch cache. `namespace` is empty for a cluster-scoped object.
     async fn get(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Option<Arc<Value>>, Status>;
 
@@ -35,12 +32,11 @@ pub trait Objects: Send + Sync {
     }
 
     /// Lists the objects of a namespace from the watch cache, or of the whole cluster if `namespace` is empty.
-    async fn list(&self, group: &str, resource: &str, namespace: &str) -> Result<List, Status>;
+    async fn list(&self, group: &str, resource: &str, namespace: &str) -> Result<ObjectList, Status>;
 
     /// Calls `visitor` for the first `limit` objects of that list, in name order, and returns the length of the whole list. Use it for large
     /// lists that are rarely needed, because the objects need not stay parsed.
-    // RENAME: visit
-    async fn glance(&self, group: &str, resource: &str, namespace: &str, limit: usize, visitor: See<'_>) -> Result<usize, Status> {
+    async fn visit(&self, group: &str, resource: &str, namespace: &str, limit: usize, visitor: ObjectVisitor<'_>) -> Result<usize, Status> {
         let all = self.list(group, resource, namespace).await?.items;
         all.iter().take(limit).for_each(|object| visitor(object));
         Ok(all.len())

@@ -12,8 +12,8 @@ mod cluster_reader;
 mod plugin;
 pub mod plugins;
 
-pub use attributes::{Operation, Request};
+pub use attributes::{AdmissionAttributes, Operation};
 pub use chain::{Chain, ExternalAdmission, Warnings};
-pub use cluster_reader::{List, Objects, See};
+pub use cluster_reader::{ClusterReader, ObjectList, ObjectVisitor};
 pub use plugin::Plugin;
 pub use plugins::Charges;

@@ -21,7 +21,7 @@ use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::sync::Arc;
 use tricorn_meta::{FieldError, FieldPath, ServiceAddresses, Status};
-use tricorn_registry::{Beside, StoredResource, WriteOptions};
+use tricorn_registry::{ExtraOps, StoredResource, WriteOptions};
 
 pub(crate) use allocations::HeldAllocations;
 
@@ -214,13 +214,13 @@ impl ServiceAllocator {
     ) -> Result<(), Status>
     where
         F: FnMut() -> Fut + Send,
-        Fut: Future<Output = Result<Beside, Status>> + Send,
+        Fut: Future<Output = Result<ExtraOps, Status>> + Send,
     {
         let allocation = Allocation::new(resource, name);
         if held.has(&allocation) {
             return Ok(());
         }
-        self.storage.registry.create_beside(resource, "", name, &object, write.options, conditions).await?;
+        self.storage.registry.create_with_extra_ops(resource, "", name, &object, write.options, conditions).await?;
         if !write.options.dry_run {
             held.add(allocation);
         }

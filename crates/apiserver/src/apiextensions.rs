@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tricorn_meta::{Reason, Status, StatusDetails};
-use tricorn_registry::{Object, Predicate, Version};
+use tricorn_registry::{Freshness, Object, Predicate};
 
 /// How long a request waits for the CRDs to sync before it uses the known ones.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -58,7 +58,7 @@ impl CustomResources {
     /// Waits, for a limited time, until the handlers are as fresh as `version`.
     ///
     /// Fails with 503 before the first sync, because a client that gets 404 for a resource concludes that its objects are gone.
-    pub(crate) async fn wait_for_sync(&self, version: Version) -> Result<(), Status> {
+    pub(crate) async fn wait_for_sync(&self, version: Freshness) -> Result<(), Status> {
         let known = async {
             let revision = self.storage.registry.revision(&crd_resource(), version).await.ok()?;
             self.revision.subscribe().wait_for(|at| *at >= revision).await.ok().map(drop)
@@ -75,7 +75,7 @@ impl CustomResources {
     async fn sync_handlers(&self) -> Result<(), Status> {
         loop {
             let (all, revision, mut changes) =
-                self.storage.registry.watch_list(&crd_resource(), None, Version::Any, Predicate::all()).await?;
+                self.storage.registry.watch_list(&crd_resource(), None, Freshness::Any, Predicate::all()).await?;
             if self.is_failing.swap(false, Ordering::Relaxed) {
                 tracing::info!("the watch of CustomResourceDefinitions recovered");
             }
@@ -93,7 +93,7 @@ impl CustomResources {
         let mut served = self.served.lock();
         let (mut before, mut custom, mut retired) = (std::mem::take(&mut *served), Vec::new(), Vec::new());
         for (crd, _) in results.iter().filter(|(crd, naming_result)| naming_result.conflict.is_none() || holds(crd.value(), ESTABLISHED)) {
-            let serve = |retirement| ServedCrd { crd: Arc::clone(crd), handlers: handlers(&crd.shared(), &retirement), retirement };
+            let serve = |retirement| ServedCrd { crd: Arc::clone(crd), handlers: handlers(&crd.shared_value(), &retirement), retirement };
             let own = match before.remove(crd.name()) {
                 Some(old) if old.crd.revision() == crd.revision() => old,
                 Some(old) if old.crd.uid() == crd.uid() && old.crd.value()["spec"] == crd.value()["spec"] => serve(old.retirement),
@@ -107,7 +107,7 @@ impl CustomResources {
         }
         self.storage.handlers.store(Arc::new(self.storage.handlers.load().with_custom(custom)));
         for gone in before.into_values() {
-            stored_handler(&self.storage.handlers.load(), &gone.crd).inspect(|handler| self.storage.registry.forget(&handler.stored));
+            stored_handler(&self.storage.handlers.load(), &gone.crd).inspect(|handler| self.storage.registry.drop_cache(&handler.stored));
             retired.push((gone.retirement, revision));
         }
         // End the old watches last, so that clients which reconnect get the new handlers.

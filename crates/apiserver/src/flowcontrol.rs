@@ -256,13 +256,13 @@ impl Drop for Seats {
 pub(crate) async fn follow(flow: Arc<FlowController>, registry: tricorn_registry::Registry) {
     let caches =
         ["flowschemas", "prioritylevelconfigurations"].map(|plural| registry.cache(&StoredResource::builtin(GROUP, plural, false)));
-    let ([mut schemas, mut levels], mut known) = (caches.each_ref().map(|cache| cache.changes()), Vec::new());
+    let ([mut schemas, mut levels], mut known) = (caches.each_ref().map(|cache| cache.subscribe()), Vec::new());
     loop {
         if caches.iter().all(|cache| cache.is_ready()) {
             let objects: Vec<_> = caches.iter().flat_map(|cache| cache.all()).collect();
             let revisions: Vec<_> = objects.iter().map(|object| object.revision()).collect();
             if std::mem::replace(&mut known, revisions) != known {
-                flow.configure(objects.iter().map(|object| Arc::unwrap_or_clone(object.glance())).collect());
+                flow.configure(objects.iter().map(|object| Arc::unwrap_or_clone(object.parse_uncached())).collect());
             }
         }
         tokio::select! {

@@ -22,7 +22,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use tricorn_meta::{GroupVersionKind, GroupVersionResource, Timestamp, gvk};
 use tricorn_registry::StoredResource;
-use tricorn_schema::{Node, Resource};
+use tricorn_schema::{Resource, SchemaNode};
 
 /// The field paths behind the scale subresource.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(crate) struct ScalePaths {
 
 /// Where the schema comes from.
 enum Source {
-    Builtin(Node<'static>),
+    Builtin(SchemaNode<'static>),
     Custom(Arc<CustomKind>),
 }
 
@@ -125,7 +125,7 @@ impl ResourceHandler {
     }
 
     /// The schema of the objects.
-    pub(crate) fn node(&self) -> Node<'_> {
+    pub(crate) fn node(&self) -> SchemaNode<'_> {
         match &self.source {
             Source::Builtin(node) => *node,
             Source::Custom(kind) => kind.node(),
@@ -133,7 +133,7 @@ impl ResourceHandler {
     }
 
     /// The input for a custom resource's OpenAPI documents.
-    pub(crate) fn published(&self) -> Option<tricorn_schema::openapi::Custom<'_>> {
+    pub(crate) fn published(&self) -> Option<tricorn_schema::openapi::CustomResourceVersion<'_>> {
         self.custom_kind().map(CustomKind::published)
     }
 

@@ -125,7 +125,7 @@ impl Server {
     /// The checks of `/readyz` and `/healthz`.
     fn ready_checks(&self) -> Vec<Check> {
         let store = self.storage.registry.store();
-        let is_in_touch = store.leadership().borrow().is_in_touch();
+        let is_in_touch = store.leadership().borrow().is_receiving_updates();
         let bootstrapped = self.bootstrap.is_ready();
         let mut checks = vec![
             ("ping", true),

@@ -4,7 +4,7 @@ use crate::handlers::{HandlerTable, ResourceHandler, RuntimeConfig};
 use arc_swap::ArcSwap;
 use std::sync::Arc;
 use tricorn_meta::Status;
-use tricorn_registry::{ListQuery, Object, Paged, Registry, StoredResource, Version};
+use tricorn_registry::{Freshness, ListOutcome, ListQuery, Object, Registry, StoredResource};
 
 /// What a component needs to find a resource by name and to read or write its objects.
 pub(crate) struct Storage {
@@ -35,10 +35,10 @@ impl Storage {
     }
 
     /// Lists all objects of a resource, at least as fresh as `version`.
-    pub(crate) async fn list_all(&self, resource: &StoredResource, version: Version) -> Result<Vec<Arc<Object>>, Status> {
+    pub(crate) async fn list_all(&self, resource: &StoredResource, version: Freshness) -> Result<Vec<Arc<Object>>, Status> {
         match self.registry.list(resource, &ListQuery { version, ..ListQuery::default() }).await? {
-            Paged::Page(listing) => Ok(listing.objects),
-            Paged::Expired { message, .. } => Err(Status::expired(message)),
+            ListOutcome::Page(listing) => Ok(listing.objects),
+            ListOutcome::Expired { message, .. } => Err(Status::expired(message)),
         }
     }
 }

@@ -23,7 +23,7 @@ impl Tasks {
         F: Future<Output = ()> + Send + 'static,
     {
         let component = component.clone();
-        self.set.spawn(tricorn_client::persist(name, self.stop.clone(), move || work(component.clone())));
+        self.set.spawn(tricorn_client::restart_on_panic(name, self.stop.clone(), move || work(component.clone())));
     }
 
     /// Aborts all tasks and waits for them.

@@ -55,8 +55,7 @@ impl<'a> Attributes<'a> {
     }
 
     /// `User "x" cannot get resource "pods" in API group "" in the namespace "default"`, followed by `reason` if it is not empty.
-    // RENAME: forbidden_message
-    pub fn refusal(&self, reason: &str) -> String {
+    pub fn forbidden_message(&self, reason: &str) -> String {
         let mut text = format!("User {:?} cannot {}", self.user.name, self.verb);
         if self.resource_request {
             let slash = if self.subresource.is_empty() { "" } else { "/" };
@@ -78,7 +77,7 @@ impl<'a> Attributes<'a> {
 
     /// The 403 response for this request.
     pub fn forbidden(&self, reason: &str) -> tricorn_meta::Status {
-        tricorn_meta::Status::forbidden(self.api_group, self.resource, self.name, self.refusal(reason))
+        tricorn_meta::Status::forbidden(self.api_group, self.resource, self.name, self.forbidden_message(reason))
     }
 }
 

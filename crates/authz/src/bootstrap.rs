@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::Rule;
+use crate::PolicyRule;
 
 const CLUSTER: &str = include_str!("../tables/cluster.txt");
 const CONTROLLERS: &str = include_str!("../tables/controllers.txt");
@@ -36,7 +36,7 @@ fn objects(tables: &[(&str, &str)]) -> Vec<Value> {
 }
 
 /// The rules of one bootstrap ClusterRole.
-pub(crate) fn cluster_role_rules(name: &str) -> Vec<Rule> {
+pub(crate) fn cluster_role_rules(name: &str) -> Vec<PolicyRule> {
     let objects = bootstrap_objects();
     let role = objects.iter().find(|o| o["kind"] == "ClusterRole" && o["metadata"]["name"] == name);
     role.map(crate::rule::rules_of).unwrap_or_default()

@@ -8,7 +8,7 @@ use tricorn_meta::{Status, UserInfo};
 
 use crate::rbac::RoleRef;
 use crate::rule::{quoted, rules_of, url_covers};
-use crate::{Attributes, Rbac, Rule, Rules, SUPERUSERS};
+use crate::{Attributes, PolicyRule, Rbac, ResolvedRules, SUPERUSERS};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 /// Metadata that an update can change without an escalation check. The garbage collector must change it, and holds almost no permissions.
@@ -30,15 +30,14 @@ pub fn bound_role<'a>(kind: &str, object: &'a Value) -> Option<(&'static str, &'
 /// The permissions that writing a role or binding would grant, and those that the user holds. Comparing them can be slow, so it is a
 /// separate step that does not borrow the authorizer.
 #[derive(Debug)]
-// RENAME: EscalationCheck
-pub struct Grant<'a> {
+pub struct EscalationCheck<'a> {
     user: &'a UserInfo,
-    held: Rules,
+    held: ResolvedRules,
     /// The resource of the object being written.
     resource: &'static str,
     name: &'a str,
     /// The rules of each role.
-    wanted: Vec<Vec<Rule>>,
+    wanted: Vec<Vec<PolicyRule>>,
     is_aggregated: bool,
 }
 
@@ -48,17 +47,16 @@ impl Rbac {
     ///
     /// Returns `None` if no check is needed, for example because the user has `escalate` on the role or `bind` on the referenced role.
     /// `bound` is the current version of the role named by [`bound_role`]. Fails if that role is needed and does not exist.
-    // RENAME: escalation_check
-    pub fn grant<'a>(
+    pub fn escalation_check<'a>(
         &self,
         user: &'a UserInfo,
         kind: &str,
         new: &'a Value,
         old: Option<&Value>,
         bound: Option<&Value>,
-    ) -> Result<Option<Grant<'a>>, Status> {
+    ) -> Result<Option<EscalationCheck<'a>>, Status> {
         let resource = match kind {
-            _ if user.in_group(SUPERUSERS) || old.is_some_and(|old| grants_as_before(new, old)) => return Ok(None),
+            _ if user.in_group(SUPERUSERS) || old.is_some_and(|old| only_changes_gc_fields(new, old)) => return Ok(None),
             "Role" => "roles",
             "ClusterRole" => "clusterroles",
             "RoleBinding" => "rolebindings",
@@ -82,14 +80,13 @@ impl Rbac {
         };
         let aggregates = |role: &Value| role.get("aggregationRule").is_some_and(|rule| !rule.is_null());
         let is_aggregated = kind == "ClusterRole" && (aggregates(new) || old.is_some_and(aggregates));
-        Ok(Some(Grant { user, held: self.rules_for(user, namespace), resource, name, wanted, is_aggregated }))
+        Ok(Some(EscalationCheck { user, held: self.rules_for(user, namespace), resource, name, wanted, is_aggregated }))
     }
 }
 
-impl Grant<'_> {
+impl EscalationCheck<'_> {
     /// Fails with a list of the missing permissions unless the user holds all that are granted.
-    // RENAME: confirm_no_escalation
-    pub fn confirm(&self) -> Result<(), Status> {
+    pub fn confirm_no_escalation(&self) -> Result<(), Status> {
         let forbidden = |why: String| Status::forbidden(GROUP, self.resource, self.name, why);
         self.wanted.iter().try_for_each(|rules| self.check_covered(rules)).map_err(forbidden)?;
         // An aggregated role can gain any permission later.
@@ -99,9 +96,9 @@ impl Grant<'_> {
         Ok(())
     }
 
-    fn check_covered(&self, wanted: &[Rule]) -> Result<(), String> {
+    fn check_covered(&self, wanted: &[PolicyRule]) -> Result<(), String> {
         let Self { user, held, .. } = self;
-        let own: Vec<&Rule> = held.resources.iter().chain(&held.paths).collect();
+        let own: Vec<&PolicyRule> = held.resources.iter().chain(&held.paths).collect();
         let held_size: usize = own.iter().map(|rule| rule_size(rule)).sum();
         let count = wanted.iter().map(permission_count).fold(0, usize::saturating_add);
         if count.saturating_mul(held_size.max(MIN_COST_PER_PERMISSION)) > MAX_COMPARISONS {
@@ -117,7 +114,7 @@ impl Grant<'_> {
         let mut budget = MAX_REPORT_BYTES;
         let reported = missing.map_while(|one| {
             budget = budget.checked_sub(one.report_bytes())?;
-            Some(Rule::from(one))
+            Some(PolicyRule::from(one))
         });
         let reported: BTreeSet<String> = compact(reported.collect()).iter().map(ToString::to_string).collect();
         let reported: Vec<String> = reported.into_iter().collect();
@@ -141,8 +138,7 @@ fn namespace_and_name(object: &Value) -> (&str, &str) {
 
 /// Whether an update changes only metadata that cannot grant permissions. Labels can grant them, because aggregated roles select roles by
 /// label.
-// RENAME: only_changes_gc_fields
-pub fn grants_as_before(new: &Value, old: &Value) -> bool {
+pub fn only_changes_gc_fields(new: &Value, old: &Value) -> bool {
     fields_except(new, &["metadata"]) == fields_except(old, &["metadata"])
         && fields_except(&new["metadata"], &GC_METADATA_FIELDS) == fields_except(&old["metadata"], &GC_METADATA_FIELDS)
 }
@@ -153,10 +149,10 @@ fn fields_except<'a>(object: &'a Value, without: &[&str]) -> BTreeMap<&'a str, &
     all.filter(|(name, value)| !without.contains(name) && !value.is_null()).collect()
 }
 
-fn cluster_admin_rules() -> [Rule; 2] {
+fn cluster_admin_rules() -> [PolicyRule; 2] {
     let star = || vec!["*".to_owned()];
-    let resources = Rule { verbs: star(), api_groups: star(), resources: star(), ..Rule::default() };
-    [resources, Rule { verbs: star(), non_resource_urls: star(), ..Rule::default() }]
+    let resources = PolicyRule { verbs: star(), api_groups: star(), resources: star(), ..PolicyRule::default() };
+    [resources, PolicyRule { verbs: star(), non_resource_urls: star(), ..PolicyRule::default() }]
 }
 
 /// The smallest unit that a rule grants: one verb on one resource (optionally one name), or on one non-resource path.
@@ -183,7 +179,7 @@ impl Permission<'_> {
     }
 }
 
-impl From<Permission<'_>> for Rule {
+impl From<Permission<'_>> for PolicyRule {
     fn from(permission: Permission<'_>) -> Self {
         let one = |text: &str| vec![text.to_owned()];
         let plain = Self { verbs: one(permission.verb), ..Self::default() };
@@ -197,7 +193,7 @@ impl From<Permission<'_>> for Rule {
 }
 
 /// Expands a rule into its individual permissions.
-pub(crate) fn permissions(rule: &Rule) -> impl Iterator<Item = Permission<'_>> {
+pub(crate) fn permissions(rule: &PolicyRule) -> impl Iterator<Item = Permission<'_>> {
     let any_name = iter::once(None).filter(move |_| rule.resource_names.is_empty());
     let names = any_name.chain(rule.resource_names.iter().map(|name| Some(name.as_str())));
     let groups = rule.api_groups.iter().flat_map(move |group| rule.resources.iter().map(move |resource| (group, resource)));
@@ -207,19 +203,19 @@ pub(crate) fn permissions(rule: &Rule) -> impl Iterator<Item = Permission<'_>> {
 }
 
 /// The number of permissions that a rule expands to.
-fn permission_count(rule: &Rule) -> usize {
+fn permission_count(rule: &PolicyRule) -> usize {
     let resources = [rule.api_groups.len(), rule.resources.len(), rule.resource_names.len().max(1)];
     let target = resources.into_iter().fold(1, usize::saturating_mul).saturating_add(rule.non_resource_urls.len());
     target.saturating_mul(rule.verbs.len())
 }
 
 /// The number of strings in a rule, which is the cost of matching against it.
-fn rule_size(rule: &Rule) -> usize {
+fn rule_size(rule: &PolicyRule) -> usize {
     [&rule.verbs, &rule.api_groups, &rule.resources, &rule.resource_names, &rule.non_resource_urls].into_iter().map(Vec::len).sum()
 }
 
 /// Whether `held` grants the permission `wanted`.
-pub(crate) fn covers(held: &Rule, wanted: &Permission<'_>) -> bool {
+pub(crate) fn covers(held: &PolicyRule, wanted: &Permission<'_>) -> bool {
     let any = |held: &[String], wanted: &str| held.iter().any(|one| one == "*" || one == wanted);
     let has_subresource = |wanted: &str, held: &str| wanted.split_once('/').is_some_and(|(_, below)| below == held);
     let matches_resource = |held: &str, wanted: &str| {
@@ -237,8 +233,8 @@ pub(crate) fn covers(held: &Rule, wanted: &Permission<'_>) -> bool {
 }
 
 /// Joins the verbs of rules that are otherwise the same.
-pub(crate) fn compact(rules: Vec<Rule>) -> Vec<Rule> {
-    let mut out: Vec<Rule> = Vec::new();
+pub(crate) fn compact(rules: Vec<PolicyRule>) -> Vec<PolicyRule> {
+    let mut out: Vec<PolicyRule> = Vec::new();
     for rule in rules {
         let same = out.iter_mut().find(|o| {
             o.api_groups == rule.api_groups

@@ -22,12 +22,12 @@ use tricorn_meta::UserInfo;
 
 pub use attributes::{Attributes, Decision};
 pub use bootstrap::{bootstrap_objects, trust_bundle_objects};
-pub use escalation::{Grant, bound_role, grants_as_before};
-pub use node::{NodeAuthorizer, node_of};
+pub use escalation::{EscalationCheck, bound_role, only_changes_gc_fields};
+pub use node::{NodeAuthorizer, node_name_of};
 pub use rbac::Rbac;
 pub use reconcile::reconcile;
-pub use review::Rules;
-pub use rule::Rule;
+pub use review::ResolvedRules;
+pub use rule::PolicyRule;
 
 /// The group whose members bypass authorization.
 pub const SUPERUSERS: &str = "system:masters";
@@ -44,8 +44,7 @@ pub struct Authorizer {
 impl Authorizer {
     /// The dotted paths that [`Authorizer::apply`] reads from objects of `kind`; the empty path is the whole object. Pods change often and
     /// few of their fields matter, so callers can skip parsing the rest.
-    // RENAME: required_paths
-    pub fn reads(kind: &str) -> &'static [&'static str] {
+    pub fn required_paths(kind: &str) -> &'static [&'static str] {
         if kind == "Pod" { node::POD_PATHS } else { &[""] }
     }
 
@@ -78,7 +77,7 @@ impl Authorizer {
     }
 
     /// The rules that apply to a user in a namespace, for SelfSubjectRulesReview.
-    pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> Rules {
+    pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> ResolvedRules {
         self.rbac.rules_for(user, namespace)
     }
 }

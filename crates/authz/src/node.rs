@@ -9,7 +9,7 @@ use serde_json::Value;
 use tricorn_meta::UserInfo;
 
 use crate::bootstrap::cluster_role_rules;
-use crate::{Attributes, Decision, Rule};
+use crate::{Attributes, Decision, PolicyRule};
 use graph::Graph;
 use references::ObjectKind;
 pub(crate) use references::POD_PATHS;
@@ -25,8 +25,7 @@ pub struct NodeAuthorizer {
 }
 
 /// The node name of a kubelet's user: a member of `system:nodes` named `system:node:NAME`.
-// RENAME: node_name_of
-pub fn node_of(user: &UserInfo) -> Option<&str> {
+pub fn node_name_of(user: &UserInfo) -> Option<&str> {
     user.name.strip_prefix(NODE_PREFIX).filter(|name| !name.is_empty() && user.in_group(NODES_GROUP))
 }
 
@@ -56,7 +55,7 @@ impl NodeAuthorizer {
 
     /// Authorizes requests from nodes, and has no opinion on other users.
     pub fn authorize(&self, request: &Attributes<'_>) -> Decision {
-        let Some(node) = node_of(request.user) else { return Decision::no_opinion() };
+        let Some(node) = node_name_of(request.user) else { return Decision::no_opinion() };
         if !request.resource_request {
             return authorize_by_static_rules(request);
         }
@@ -215,7 +214,7 @@ fn selects(request: &Attributes<'_>, field: &str, value: &str) -> bool {
 
 /// Applies the `system:node` rules, which do not depend on the node's pods.
 fn authorize_by_static_rules(request: &Attributes<'_>) -> Decision {
-    static RULES: OnceLock<Vec<Rule>> = OnceLock::new();
+    static RULES: OnceLock<Vec<PolicyRule>> = OnceLock::new();
     let rules = RULES.get_or_init(|| cluster_role_rules("system:node"));
     if rules.iter().any(|rule| rule.allows(request)) { allow() } else { Decision::no_opinion() }
 }

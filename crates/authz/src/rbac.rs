@@ -8,13 +8,13 @@ use tricorn_meta::UserInfo;
 use tricorn_meta::field::aggregate;
 
 use crate::rule::rules_of;
-use crate::{Attributes, Decision, Rule};
+use crate::{Attributes, Decision, PolicyRule};
 
 /// The RBAC evaluator. Fed with every change of roles and bindings; cheap to clone for copy-on-write use (rules are shared).
 #[derive(Clone, Debug, Default)]
 pub struct Rbac {
-    cluster_roles: HashMap<String, Arc<[Rule]>>,
-    roles: HashMap<String, HashMap<String, Arc<[Rule]>>>,
+    cluster_roles: HashMap<String, Arc<[PolicyRule]>>,
+    roles: HashMap<String, HashMap<String, Arc<[PolicyRule]>>>,
     cluster_bindings: Bindings,
     bindings: HashMap<String, Bindings>,
 }
@@ -207,7 +207,7 @@ impl Rbac {
     }
 
     /// The rules of a role; `namespace` is the binding's.
-    pub(crate) fn rules_of_role(&self, role: &RoleRef, namespace: &str) -> Option<&Arc<[Rule]>> {
+    pub(crate) fn rules_of_role(&self, role: &RoleRef, namespace: &str) -> Option<&Arc<[PolicyRule]>> {
         if role.cluster { self.cluster_roles.get(&role.name) } else { self.roles.get(namespace)?.get(&role.name) }
     }
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::Rule;
+use crate::PolicyRule;
 use crate::escalation::{compact, covers, permissions};
 use crate::rule::rules_of;
 
@@ -69,7 +69,7 @@ fn add_rules(new: &mut Value, existing: &Value, wanted: &Value) {
     let held = rules_of(existing);
     let mut missing = Vec::new();
     for rule in rules_of(wanted) {
-        missing.extend(permissions(&rule).filter(|one| !held.iter().any(|h| covers(h, one))).map(Rule::from));
+        missing.extend(permissions(&rule).filter(|one| !held.iter().any(|h| covers(h, one))).map(PolicyRule::from));
     }
     if missing.is_empty() {
         return;

@@ -10,8 +10,7 @@ use crate::Attributes;
 /// Allows verbs on resources or on non-resource URLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-// RENAME: PolicyRule
-pub struct Rule {
+pub struct PolicyRule {
     /// Verbs; `*` is all.
     #[serde(deserialize_with = "nullable")]
     pub verbs: Vec<String>,
@@ -34,16 +33,16 @@ fn nullable<'de, D: serde::Deserializer<'de>>(d: D) -> Result<Vec<String>, D::Er
 }
 
 /// The rules of a role. Malformed rules are skipped.
-pub(crate) fn rules_of(role: &Value) -> Vec<Rule> {
+pub(crate) fn rules_of(role: &Value) -> Vec<PolicyRule> {
     let rules = role.get("rules").and_then(Value::as_array).into_iter().flatten();
-    rules.filter_map(|rule| Rule::deserialize(rule).ok()).collect()
+    rules.filter_map(|rule| PolicyRule::deserialize(rule).ok()).collect()
 }
 
 fn any(list: &[String], wanted: &str) -> bool {
     list.iter().any(|item| item == "*" || item == wanted)
 }
 
-impl Rule {
+impl PolicyRule {
     /// Whether the rule allows the request.
     pub fn allows(&self, request: &Attributes<'_>) -> bool {
         if !any(&self.verbs, request.verb) {
@@ -75,7 +74,7 @@ pub(crate) fn url_covers(url: &str, path: &str) -> bool {
     url == "*" || url == path || url.strip_suffix('*').is_some_and(|prefix| path.starts_with(prefix.trim_end_matches('*')))
 }
 
-impl fmt::Display for Rule {
+impl fmt::Display for PolicyRule {
     /// The short form that error texts use: `{APIGroups:[""], Resources:["pods"], Verbs:["get"]}`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts = [
@@ -102,9 +101,9 @@ mod tests {
     use super::*;
     use tricorn_meta::UserInfo;
 
-    fn rule(groups: &[&str], resources: &[&str], names: &[&str], verbs: &[&str]) -> Rule {
+    fn rule(groups: &[&str], resources: &[&str], names: &[&str], verbs: &[&str]) -> PolicyRule {
         let list = |l: &[&str]| l.iter().map(|s| (*s).to_owned()).collect();
-        Rule {
+        PolicyRule {
             verbs: list(verbs),
             api_groups: list(groups),
             resources: list(resources),

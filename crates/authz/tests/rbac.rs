@@ -34,7 +34,7 @@ fn check_escalation(
     old: Option<&Value>,
     bound: Option<&Value>,
 ) -> Result<(), Status> {
-    rbac.grant(user, kind, new, old, bound)?.map_or(Ok(()), |grant| grant.confirm())
+    rbac.escalation_check(user, kind, new, old, bound)?.map_or(Ok(()), |grant| grant.confirm_no_escalation())
 }
 
 #[test]
@@ -254,7 +254,7 @@ proptest! {
             rbac.apply(kind, &binding(space, &format!("b{i}"), "ClusterRole", &format!("r{bound}"), subjects));
             let mine = *subject == 0 || *subject == 3;
             let here = *everywhere || space == spaces[namespace];
-            let allows = roles[*bound].iter().any(|r| serde_json::from_value::<tricorn_authz::Rule>(r.clone()).unwrap().allows(&request));
+            let allows = roles[*bound].iter().any(|r| serde_json::from_value::<tricorn_authz::PolicyRule>(r.clone()).unwrap().allows(&request));
             expected |= mine && here && allows;
         }
         prop_assert_eq!(rbac.authorize(&request).allowed(), expected);
@@ -271,7 +271,7 @@ proptest! {
         prop_assume!(!rbac.authorize(&may_escalate).allowed());
         if check_escalation(&rbac, &me, "ClusterRole", &role("", "new", json!([wanted])), None, None).is_ok() {
             let request = Attributes { name: &name, ..Attributes::resource(&me, &verb, &group, &resource) };
-            let grants = serde_json::from_value::<tricorn_authz::Rule>(wanted).unwrap().allows(&request);
+            let grants = serde_json::from_value::<tricorn_authz::PolicyRule>(wanted).unwrap().allows(&request);
             prop_assert!(!grants || rbac.authorize(&request).allowed());
         }
     }

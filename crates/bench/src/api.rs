@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 
 pub use self::load::ApiLoad;
 use self::objects::{Objects, OperationCounter};
-use crate::Steps;
+use crate::ProgressFn;
 use crate::measure::{Measurement, Run, Tally};
 use crate::report;
 
@@ -83,7 +83,7 @@ const CONCURRENT_LISTS: usize = 4;
 
 /// Runs the chosen workloads. The ConfigMaps are created first and deleted last, even if those workloads are not measured. The pods
 /// workload runs after that.
-pub async fn run(args: &ApiArgs, progress: Steps<'_>) -> Result<ApiReport> {
+pub async fn run(args: &ApiArgs, progress: ProgressFn<'_>) -> Result<ApiReport> {
     let clients = connect(args).await?;
     let mut measurements = Vec::new();
     let needs_config_maps = args.workloads.iter().any(|load| ApiLoad::ON_CONFIG_MAPS.contains(load));

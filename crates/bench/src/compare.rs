@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-use crate::Steps;
+use crate::ProgressFn;
 use crate::api::{self, ApiArgs};
 use crate::connect::Target;
 use crate::etcd::EtcdCluster;
@@ -68,7 +68,7 @@ impl Comparison {
 }
 
 /// Starts etcd, runs the comparison, and stops etcd. Both clusters run throughout, and each is idle while the other is measured.
-pub async fn run(args: &CompareArgs, progress: Steps<'_>) -> Result<Comparison> {
+pub async fn run(args: &CompareArgs, progress: ProgressFn<'_>) -> Result<Comparison> {
     std::fs::create_dir_all(&args.etcd_dir).with_context(|| format!("create {}", args.etcd_dir.display()))?;
     progress("starting etcd");
     // Use a fresh directory: with the data of an earlier run, etcd would look for its peers on their old ports.
@@ -78,7 +78,7 @@ pub async fn run(args: &CompareArgs, progress: Steps<'_>) -> Result<Comparison> 
 }
 
 /// Runs the workloads against both targets in alternating rounds.
-pub async fn between(load: &Load, ours: &Target, etcd: &Target, rounds: usize, progress: Steps<'_>) -> Result<Comparison> {
+pub async fn between(load: &Load, ours: &Target, etcd: &Target, rounds: usize, progress: ProgressFn<'_>) -> Result<Comparison> {
     let rounds = rounds.max(1);
     let [ours, etcd] = [ours, etcd].map(rotations);
     let mut pairs = Vec::new();
@@ -100,7 +100,7 @@ fn rotations(target: &Target) -> Vec<Target> {
 }
 
 /// Runs the workloads against two Kubernetes APIs in alternating rounds. Each round uses the next of the Tricorn servers.
-pub async fn between_apis(ours: &[ApiArgs], upstream: &ApiArgs, rounds: usize, progress: Steps<'_>) -> Result<Comparison> {
+pub async fn between_apis(ours: &[ApiArgs], upstream: &ApiArgs, rounds: usize, progress: ProgressFn<'_>) -> Result<Comparison> {
     let rounds = rounds.max(1);
     let pairs =
         alternate([ours, std::slice::from_ref(upstream)], rounds, async |args| Ok(api::run(args, progress).await?.measurements)).await?;

@@ -56,15 +56,14 @@ pub struct ClientTls {
 
 impl ClientTls {
     /// Whether any TLS file is given.
-    // RENAME: is_configured
-    pub fn is_named(&self) -> bool {
+    pub fn is_configured(&self) -> bool {
         self.cacert.is_some() || self.cert.is_some()
     }
 
     /// Builds the endpoint for `url`. As with etcdctl, a URL without a scheme uses TLS if any file is given. Fails if a file cannot be
     /// read.
     pub fn endpoint(&self, url: &str) -> Result<Endpoint> {
-        let scheme = if self.is_named() { "https" } else { "http" };
+        let scheme = if self.is_configured() { "https" } else { "http" };
         let url = if url.contains("://") { url.to_owned() } else { format!("{scheme}://{url}") };
         let endpoint = Endpoint::from_shared(url)?.connect_timeout(Duration::from_secs(5)).tcp_nodelay(true);
         match endpoint.uri().scheme_str() {

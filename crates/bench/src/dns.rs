@@ -20,7 +20,7 @@ use tokio::process::{Child, Command};
 
 use crate::compare::{Pair, alternate};
 use crate::measure::{Measurement, Run};
-use crate::{Port, Steps};
+use crate::{ProgressFn, ReservedPort};
 use load::Question;
 
 /// How long a server may take to list all Services.
@@ -30,7 +30,7 @@ const CREATORS: usize = 32;
 
 /// A running DNS server, which is killed when this is dropped.
 pub struct DnsServer {
-    port: Port,
+    port: ReservedPort,
     process: Child,
     log: std::path::PathBuf,
 }
@@ -38,7 +38,7 @@ pub struct DnsServer {
 impl DnsServer {
     /// Starts the command that `command` makes for an address on loopback. Its output goes to the file `log`.
     pub fn start(log: &Path, command: impl FnOnce(SocketAddr) -> Result<Command>) -> Result<Self> {
-        let port = Port::reserve().context("find a free port")?;
+        let port = ReservedPort::reserve().context("find a free port")?;
         let output = File::create(log).with_context(|| format!("create {}", log.display()))?;
         let mut command = command(port.address())?;
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).kill_on_drop(true);
@@ -114,8 +114,7 @@ pub enum Figures {
     /// Tricorn's results, when no CoreDNS was given.
     Alone(Vec<Measurement>),
     /// The results of both servers.
-    // RENAME: Compared
-    Beside(Vec<Pair>),
+    Compared(Vec<Pair>),
 }
 
 /// Runs two workloads in alternating rounds: the names of the Services that have `addresses`, and the nonexistent names that search paths
@@ -125,7 +124,7 @@ pub async fn measure(
     addresses: &[IpAddr],
     duration: Duration,
     rounds: usize,
-    progress: Steps<'_>,
+    progress: ProgressFn<'_>,
 ) -> Result<Figures> {
     let questions = |suffix: &str, exists: bool| -> Result<Arc<[Question]>> {
         let question = |(number, address): (usize, &IpAddr)| {
@@ -143,5 +142,5 @@ pub async fn measure(
     progress(&format!("DNS queries with {count} Services"));
     let (ours, rounds) = (&servers.0, rounds.max(1));
     let Some(peer) = &servers.1 else { return ours.measure(&loads, duration).await.map(Figures::Alone) };
-    alternate([&[ours], &[peer]], rounds, async |server| server.measure(&loads, duration).await).await.map(Figures::Beside)
+    alternate([&[ours], &[peer]], rounds, async |server| server.measure(&loads, duration).await).await.map(Figures::Compared)
 }

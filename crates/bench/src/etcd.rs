@@ -13,8 +13,8 @@ use tricorn_proto::etcdserverpb::StatusRequest;
 use tricorn_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use crate::connect::Target;
-use crate::link_proxy::Detour;
-use crate::port::Port;
+use crate::link_proxy::LinkProxy;
+use crate::port::ReservedPort;
 
 /// How long the members may take to elect a leader, or to catch up.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,8 +22,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// A way to make the members' network or disk slower.
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
-// RENAME: Impairment
-pub enum Handicap {
+pub enum Impairment {
     /// The round-trip time between members, in milliseconds. Clients are not delayed.
     RoundTripMs(u64),
     /// Milliseconds added to every fsync. This needs `strace`, because etcd makes system calls without libc.
@@ -37,8 +36,8 @@ pub struct EtcdCluster {
     program: PathBuf,
     members: Vec<Member>,
     /// Kept reserved while a member is down.
-    _ports: Vec<Port>,
-    _proxies: Vec<Detour>,
+    _ports: Vec<ReservedPort>,
+    _proxies: Vec<LinkProxy>,
 }
 
 struct Member {
@@ -55,18 +54,18 @@ impl EtcdCluster {
     }
 
     /// Like [`Self::start`], with an impairment.
-    pub async fn start_with(program: &Path, subcommand: &[&str], dir: &Path, count: usize, impairment: Option<Handicap>) -> Result<Self> {
+    pub async fn start_with(program: &Path, subcommand: &[&str], dir: &Path, count: usize, impairment: Option<Impairment>) -> Result<Self> {
         let (program, strace_args) = match impairment {
-            Some(Handicap::SyncMs(ms)) => (Path::new("strace"), slow_fsync_args(program, ms)),
+            Some(Impairment::SyncMs(ms)) => (Path::new("strace"), slow_fsync_args(program, ms)),
             _ => (program, Vec::new()),
         };
-        let ports = (0..count * 2).map(|_| Port::reserve().context("find a free port")).collect::<Result<Vec<_>>>()?;
-        let urls: Vec<String> = ports.iter().map(Port::url).collect();
+        let ports = (0..count * 2).map(|_| ReservedPort::reserve().context("find a free port")).collect::<Result<Vec<_>>>()?;
+        let urls: Vec<String> = ports.iter().map(ReservedPort::url).collect();
         let (clients, peers) = urls.split_at(count);
         let proxies = ports[count..].iter().filter_map(|port| match impairment? {
-            Handicap::RoundTripMs(ms) => Some(Detour::to(port.address(), Duration::from_millis(ms))),
-            Handicap::LossPercent(percent) => Some(Detour::lossy(port.address(), percent)),
-            Handicap::SyncMs(_) => None,
+            Impairment::RoundTripMs(ms) => Some(LinkProxy::to(port.address(), Duration::from_millis(ms))),
+            Impairment::LossPercent(percent) => Some(LinkProxy::lossy(port.address(), percent)),
+            Impairment::SyncMs(_) => None,
         });
         let proxies = proxies.collect::<Result<Vec<_>, _>>().context("start the proxies between members")?;
         let advertised = |n: usize| proxies.get(n).map_or_else(|| peers[n].clone(), |proxy| format!("http://{}", proxy.address()));

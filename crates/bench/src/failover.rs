@@ -17,18 +17,15 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How the leader fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: LeaderFailure
-pub enum Loss {
+pub enum LeaderFailure {
     /// SIGKILL: its connections close, and new ones are refused.
-    // RENAME: Killed
-    Process,
+    Killed,
     /// SIGSTOP: it stops responding, as if its machine had failed.
-    // RENAME: Paused
-    Silence,
+    Paused,
 }
 
 /// Fails and restarts the leader `rounds` times. Returns the milliseconds from each failure until another member acknowledged a write.
-pub async fn first_writes(cluster: &mut EtcdCluster, loss: Loss, rounds: usize) -> Result<Vec<f64>> {
+pub async fn first_writes(cluster: &mut EtcdCluster, loss: LeaderFailure, rounds: usize) -> Result<Vec<f64>> {
     let mut times = Vec::with_capacity(rounds);
     for _ in 0..rounds {
         cluster.ready().await?;
@@ -37,8 +34,8 @@ pub async fn first_writes(cluster: &mut EtcdCluster, loss: Loss, rounds: usize) 
         let channels = others.connect(others.endpoints.len()).await?;
         let start = Instant::now();
         match loss {
-            Loss::Process => cluster.kill(leader)?,
-            Loss::Silence => cluster.pause(leader)?,
+            LeaderFailure::Killed => cluster.kill(leader)?,
+            LeaderFailure::Paused => cluster.pause(leader)?,
         }
         let write = async |mut kv: KvClient<_>| {
             let request =

@@ -20,8 +20,7 @@ const STREAM_WINDOW_BYTES: u32 = 64 << 10;
 
 /// A population of clients.
 #[derive(Clone, Copy, Debug)]
-// RENAME: IdleClients
-pub enum Crowd {
+pub enum IdleClients {
     /// Idle connections that have read a megabyte.
     Connections,
     /// Streams with one watch on a key that does not change.
@@ -38,7 +37,7 @@ pub enum Crowd {
     StalledOnOwnKey,
 }
 
-impl Crowd {
+impl IdleClients {
     /// Every scenario, with its default number of clients and its label.
     pub const ALL: [(Self, usize, &str); 7] = [
         (Self::Connections, 1000, "idle connections after a list"),

@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::connect::Target;
 use crate::measure::Measurement;
 use crate::workload::{self, Params, Until, Workload};
-use crate::{Steps, report, watch};
+use crate::{ProgressFn, report, watch};
 
 /// The workloads to run, and their size.
 #[derive(Clone, Debug, clap::Args)]
@@ -107,7 +107,7 @@ impl KvReport {
 }
 
 /// Runs the workloads in order. The keys that they write start with `bench` and are not deleted.
-pub async fn run(args: &KvArgs, progress: Steps<'_>) -> Result<KvReport> {
+pub async fn run(args: &KvArgs, progress: ProgressFn<'_>) -> Result<KvReport> {
     let mut measurements = Vec::new();
     for workload in &args.load.workloads {
         progress(workload.name());

@@ -22,15 +22,14 @@ mod watch;
 mod workload;
 
 pub use connect::{ClientTls, Target};
-pub use etcd::{EtcdCluster, Handicap};
-pub use idle_clients::Crowd;
-pub use link_proxy::Detour;
-pub use measure::{Measurement, at_share};
-pub use port::Port;
-pub use process::peak_bytes;
+pub use etcd::{EtcdCluster, Impairment};
+pub use idle_clients::IdleClients;
+pub use link_proxy::LinkProxy;
+pub use measure::{Measurement, percentile};
+pub use port::ReservedPort;
+pub use process::peak_rss_bytes;
 pub use upstream::KubeApiserver;
 pub use workload::Workload;
 
 /// A callback that gets the name of each benchmark step when it starts.
-// RENAME: ProgressFn
-pub type Steps<'a> = &'a (dyn Fn(&str) + Sync);
+pub type ProgressFn<'a> = &'a (dyn Fn(&str) + Sync);

@@ -18,13 +18,12 @@ const MAX_CHUNKS_IN_FLIGHT: usize = 1024;
 
 /// A proxy that delays all data, but not connection setup. Dropping it stops accepting; open connections last until one side closes.
 #[derive(Debug)]
-// RENAME: LinkProxy
-pub struct Detour {
+pub struct LinkProxy {
     address: SocketAddr,
     alive: Option<Arc<()>>,
 }
 
-impl Detour {
+impl LinkProxy {
     /// Proxies a free port to `target`, adding `round_trip`.
     ///
     /// # Errors
@@ -63,7 +62,7 @@ impl Detour {
     }
 }
 
-impl Drop for Detour {
+impl Drop for LinkProxy {
     fn drop(&mut self) {
         self.alive = None;
         // Wakes the accept thread.
@@ -144,7 +143,7 @@ mod tests {
     #[test]
     fn packets_are_dropped_in_both_directions() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let proxy = Detour::lossy(listener.local_addr().unwrap(), 100).unwrap();
+        let proxy = LinkProxy::lossy(listener.local_addr().unwrap(), 100).unwrap();
         let client = TcpStream::connect(proxy.address()).unwrap();
         let (server, _) = listener.accept().unwrap();
         for (mut from, mut to) in [(&client, &server), (&server, &client)] {

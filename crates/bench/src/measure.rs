@@ -42,7 +42,7 @@ impl Measurement {
     /// Sets the latency fields from `latencies`, in microseconds.
     pub(crate) fn with_latencies(self, mut latencies: Vec<u32>) -> Self {
         latencies.sort_unstable();
-        let millis = |share| at_share(&latencies, share).map_or(0.0, |micros| f64::from(micros) / 1000.0);
+        let millis = |share| percentile(&latencies, share).map_or(0.0, |micros| f64::from(micros) / 1000.0);
         Self { p50_ms: millis(0.50), p99_ms: millis(0.99), max_ms: millis(1.0), latencies, ..self }
     }
 }
@@ -112,8 +112,7 @@ impl Run {
 
 /// The nearest-rank percentile of `sorted` for `share` between 0 and 1, or `None` if it is empty.
 #[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-// RENAME: percentile
-pub fn at_share<T: Copy>(sorted: &[T], share: f64) -> Option<T> {
+pub fn percentile<T: Copy>(sorted: &[T], share: f64) -> Option<T> {
     let rank = (share * sorted.len() as f64).ceil() as usize;
     sorted.get(rank.max(1) - 1).copied()
 }

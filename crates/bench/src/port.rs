@@ -10,13 +10,12 @@ use tokio::net::TcpSocket;
 /// A port that was merely found free may become some connection's source port a moment later. This one stays bound without listening. A
 /// server that binds it with `SO_REUSEADDR` can listen on it, and until then connections are refused (socket(7)).
 #[derive(Debug)]
-// RENAME: ReservedPort
-pub struct Port {
+pub struct ReservedPort {
     address: SocketAddr,
     _held: TcpSocket,
 }
 
-impl Port {
+impl ReservedPort {
     /// Reserves a free port.
     ///
     /// # Errors
@@ -49,7 +48,7 @@ mod tests {
 
     #[test]
     fn a_reserved_port_is_never_assigned_but_can_be_bound_explicitly() {
-        let ports: Vec<Port> = (0..100).map(|_| Port::reserve().unwrap()).collect();
+        let ports: Vec<ReservedPort> = (0..100).map(|_| ReservedPort::reserve().unwrap()).collect();
         // If the ports were free, some of these listeners would get one.
         for _ in 0..2000 {
             let any = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();

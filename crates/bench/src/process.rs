@@ -44,8 +44,7 @@ pub(crate) async fn wait_until_idle(pids: &[u32]) -> Option<(Usage, bool)> {
 }
 
 /// A process's peak resident memory in bytes, or `None` if it cannot be read.
-// RENAME: peak_rss_bytes
-pub fn peak_bytes(pid: u32) -> Option<u64> {
+pub fn peak_rss_bytes(pid: u32) -> Option<u64> {
     bytes_of(pid, "VmHWM:")
 }
 

@@ -17,7 +17,7 @@ use tricorn_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use tricorn_proto::etcdserverpb::{CompactionRequest, DefragmentRequest, PutRequest, RangeRequest, SnapshotRequest};
 
 use crate::etcd::EtcdCluster;
-use crate::measure::at_share;
+use crate::measure::percentile;
 use crate::process::wait_until_idle;
 use crate::workload::{Params, Schedule, Until, fill, key, value};
 
@@ -39,8 +39,7 @@ const FILLERS: usize = 128;
 
 /// The constant write load.
 #[derive(Clone, Copy, Debug)]
-// RENAME: SteadyLoad
-pub struct EvenLoad {
+pub struct SteadyLoad {
     /// Writes per second.
     pub rate: u64,
     /// The number of keys, all written before the measurement.
@@ -62,8 +61,7 @@ pub struct Phase {
     pub worst_p99_ms: f64,
     /// `worst_p99_ms` divided by the median p99 of the baseline phase.
     #[serde(rename = "times_the_usual")]
-    // RENAME: slowdown
-    pub times_the_usual: f64,
+    pub slowdown: f64,
     /// How long the operation took, in seconds.
     pub seconds: f64,
     /// Writes that failed.
@@ -72,8 +70,7 @@ pub struct Phase {
 
 /// The results of all phases.
 #[derive(Clone, Debug, Serialize)]
-// RENAME: TailLatencyReport
-pub struct Calm {
+pub struct TailLatencyReport {
     /// The median of the baseline phase's p99 latencies, in milliseconds.
     #[serde(rename = "usual_p99_ms")]
     pub baseline_p99_ms: f64,
@@ -85,7 +82,7 @@ pub struct Calm {
 type Sample = (Instant, Option<Duration>);
 
 /// Runs the load through all phases. The cluster should be new and must have all members up, as it has again at the end.
-pub async fn run(cluster: &mut EtcdCluster, load: EvenLoad) -> Result<Calm> {
+pub async fn run(cluster: &mut EtcdCluster, load: SteadyLoad) -> Result<TailLatencyReport> {
     cluster.ready().await?;
     let members = cluster.target().connect(cluster.size()).await?;
     let params = Params {
@@ -121,8 +118,7 @@ pub async fn run(cluster: &mut EtcdCluster, load: EvenLoad) -> Result<Calm> {
 
 /// Runs the same load without a store: each write overwrites the next part of a file in `dir` and fsyncs it. This is the lowest tail
 /// latency that a store can have on this machine.
-// RENAME: run_fsync_baseline
-pub async fn bare(dir: &Path, load: EvenLoad) -> Result<Calm> {
+pub async fn run_fsync_baseline(dir: &Path, load: SteadyLoad) -> Result<TailLatencyReport> {
     let (path, bytes) = (dir.join("bare"), load.value_bytes.max(1));
     let write_and_fsync = move || {
         let mut file = File::create(&path)?;
@@ -223,7 +219,7 @@ async fn write(mut kv: KvClient<Channel>, number: usize, params: Params, stop: A
     writes
 }
 
-fn summarize(spans: &[Span], writes: &[Sample]) -> Calm {
+fn summarize(spans: &[Span], writes: &[Sample]) -> TailLatencyReport {
     let mut baseline = None;
     let phases = spans.iter().map(|(name, start, done, end)| {
         let p99_ms = windows(*start, *end, writes);
@@ -236,13 +232,13 @@ fn summarize(spans: &[Span], writes: &[Sample]) -> Calm {
             name: (*name).to_owned(),
             p99_ms,
             worst_p99_ms: worst,
-            times_the_usual: if baseline > 0.0 { worst / baseline } else { 0.0 },
+            slowdown: if baseline > 0.0 { worst / baseline } else { 0.0 },
             seconds: done.duration_since(*start).as_secs_f64(),
             errors: writes.iter().filter(|(at, took)| took.is_none() && (*start..*end).contains(at)).count(),
         }
     });
     let phases: Vec<Phase> = phases.collect();
-    Calm { baseline_p99_ms: baseline.unwrap_or_default(), phases }
+    TailLatencyReport { baseline_p99_ms: baseline.unwrap_or_default(), phases }
 }
 
 /// The p99 of each complete window between `start` and `end`, in milliseconds.
@@ -262,7 +258,7 @@ fn windows(start: Instant, end: Instant, writes: &[Sample]) -> Vec<f64> {
 /// In milliseconds. A window in which no write finished counts as a timeout.
 fn p99(mut window: Vec<Duration>) -> f64 {
     window.sort_unstable();
-    at_share(&window, 0.99).unwrap_or(REQUEST_TIMEOUT).as_secs_f64() * 1000.0
+    percentile(&window, 0.99).unwrap_or(REQUEST_TIMEOUT).as_secs_f64() * 1000.0
 }
 
 #[cfg(test)]
@@ -281,7 +277,7 @@ mod tests {
         assert!((report.baseline_p99_ms - 2.0).abs() < 1e-9);
         let busy = &report.phases[1];
         assert_eq!(busy.p99_ms, [2.0, 50.0, 2.0]);
-        assert_eq!((busy.times_the_usual.round(), busy.errors, busy.seconds.round()), (25.0, 1, 1.0));
+        assert_eq!((busy.slowdown.round(), busy.errors, busy.seconds.round()), (25.0, 1, 1.0));
     }
 
     #[test]

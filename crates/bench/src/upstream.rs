@@ -38,7 +38,7 @@ pub struct KubeApiserver {
 impl KubeApiserver {
     /// Starts `program` on the store at `endpoints` with extra `flags`, and waits until it is ready. Its keys and log go into `dir`.
     pub async fn start(program: &Path, endpoints: &[String], flags: &[&str], dir: &Path) -> Result<Self> {
-        let reserved = crate::Port::reserve().context("find a free port")?;
+        let reserved = crate::ReservedPort::reserve().context("find a free port")?;
         let port = reserved.address().port();
         write_credentials(dir, port).with_context(|| format!("create keys in {}", dir.display()))?;
         let log = File::create(dir.join("log")).context("create kube-apiserver's log")?;

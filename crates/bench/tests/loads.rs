@@ -88,7 +88,7 @@ async fn a_rate_is_kept_and_a_killed_leader_is_replaced() {
         let found = Load { clients: 64, total: Some(20), rate: Some(10), ..load.clone() }.run(workload, &cluster.target()).await.unwrap();
         assert!(found.operations == 20 && (1.5..10.0).contains(&found.seconds), "{found:?}");
     }
-    for loss in [failover::Loss::Process, failover::Loss::Silence] {
+    for loss in [failover::LeaderFailure::Killed, failover::LeaderFailure::Paused] {
         let times = tokio::time::timeout(Duration::from_secs(60), failover::first_writes(&mut cluster, loss, 1)).await.unwrap().unwrap();
         // etcd elects no leader sooner than its one-second election timeout minus a heartbeat.
         assert!(times.len() == 1 && times[0] > 500.0, "{loss:?}: {times:?}");

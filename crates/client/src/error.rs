@@ -53,8 +53,7 @@ impl RequestError {
     }
 
     /// The server responded with a 5xx code.
-    // RENAME: is_server_error
-    pub fn is_of_server(&self) -> bool {
+    pub fn is_server_error(&self) -> bool {
         self.status().is_some_and(|status| status.code >= 500)
     }
 

@@ -148,7 +148,7 @@ impl Recorder {
     pub fn event_about(&self, about: ObjectReference, kind: EventKind, reason: &str, message: impl Into<String>) {
         let mut message = message.into();
         if message.len() > MAX_MESSAGE_BYTES {
-            message.truncate(tricorn_meta::field::beginning(&message, MAX_MESSAGE_BYTES - 3).len());
+            message.truncate(tricorn_meta::field::truncate_to_bytes(&message, MAX_MESSAGE_BYTES - 3).len());
             message.push_str("...");
         }
         let writer = BuildHasherDefault::<DefaultHasher>::default().hash_one(&about.name) % WRITERS as u64;

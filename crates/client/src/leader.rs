@@ -41,7 +41,7 @@ where
         info!(term, "became leader; starting controllers and scheduler");
         let token = shutdown.child_token();
         // A restart after a panic reuses no state.
-        let work = crate::survive("controllers and scheduler", start(term, token.clone()));
+        let work = crate::catch_panic("controllers and scheduler", start(term, token.clone()));
         tokio::pin!(work);
         let this_term = Leadership { is_leader: true, term };
         let ended_by_itself = tokio::select! {

@@ -27,7 +27,7 @@ pub use informers::{Informers, MetadataInformer};
 pub use metadata::PartialObjectMetadata;
 pub use metrics::register_metrics;
 pub use objects::{Deletion, Kind, Objects};
-pub use panics::{persist, survive};
+pub use panics::{catch_panic, restart_on_panic};
 pub use queue::{Next, Queue};
 pub use reflector::{reflect, retry_watch};
 pub use remote::{ClientIdentity, RemoteConfig, RemoteError, Servers, from_kubeconfig, remote, server_name};

@@ -10,17 +10,15 @@ use tokio_util::sync::CancellationToken;
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the output of `work`. If it panics, logs an error that names `task` and returns `None`.
-// RENAME: catch_panic
-pub async fn survive<T>(task: &str, work: impl Future<Output = T>) -> Option<T> {
+pub async fn catch_panic<T>(task: &str, work: impl Future<Output = T>) -> Option<T> {
     let result = AssertUnwindSafe(work).catch_unwind().await;
     result.inspect_err(|_| tracing::error!(task, "a task has panicked: this is a bug in Tricorn, please report it")).ok()
 }
 
 /// Runs the future from `start`, and a new one after each panic unless `stop` is cancelled. State that the attempts share must stay
 /// consistent when one of them panics.
-// RENAME: restart_on_panic
-pub async fn persist<F: Future<Output = ()>>(task: impl AsRef<str>, stop: CancellationToken, mut start: impl FnMut() -> F) {
-    while survive(task.as_ref(), async { start().await }).await.is_none() {
+pub async fn restart_on_panic<F: Future<Output = ()>>(task: impl AsRef<str>, stop: CancellationToken, mut start: impl FnMut() -> F) {
+    while catch_panic(task.as_ref(), async { start().await }).await.is_none() {
         if stop.run_until_cancelled(tokio::time::sleep(RESTART_DELAY)).await.is_none() {
             return;
         }
@@ -43,7 +41,7 @@ mod tests {
                 }
                 assert!(tries.get() > failing, "on purpose");
             };
-            persist("test", stop.clone(), work).await;
+            restart_on_panic("test", stop.clone(), work).await;
             tries.get()
         };
         assert_eq!([tries(0, 9).await, tries(2, 9).await, tries(9, 2).await], [1, 3, 2]);

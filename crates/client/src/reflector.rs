@@ -16,10 +16,10 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
-use tricorn_meta::excerpt::part;
+use tricorn_meta::excerpt::raw_value_at;
 use tricorn_net::Backoff;
 
-use crate::{is_unavailable, survive};
+use crate::{catch_panic, is_unavailable};
 
 /// The maximum is short because servers refuse watches during an election, and no change is seen until the next attempt.
 const WATCH_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
@@ -85,7 +85,7 @@ where
     let path = api.resource_url().to_owned();
     let api = Api::<Decoded<K>>::all_with(api.into_client(), &path);
     let reflecting = async {
-        while survive(&path, list_and_watch(&path, &api, &config, &mut handler)).await.is_none() {
+        while catch_panic(&path, list_and_watch(&path, &api, &config, &mut handler)).await.is_none() {
             tokio::time::sleep(WATCH_BACKOFF.delay(u32::MAX)).await;
         }
     };
@@ -132,7 +132,7 @@ impl<'de, K: Resource + DeserializeOwned> Deserialize<'de> for Decoded<K> {
 
 /// An object's JSON without its managed fields, which are half of its size and slower to decode than the rest.
 fn without_managed_fields(text: &str) -> Cow<'_, str> {
-    let Some(managed_fields) = part(text.as_bytes(), "metadata.managedFields") else { return text.into() };
+    let Some(managed_fields) = raw_value_at(text.as_bytes(), "metadata.managedFields") else { return text.into() };
     let (before, rest) = text.split_at(managed_fields.as_ptr().addr() - text.as_ptr().addr());
     [before, "null", &rest[managed_fields.len()..]].concat().into()
 }

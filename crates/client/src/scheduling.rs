@@ -12,8 +12,7 @@ pub fn node_labels(node: &Node) -> &BTreeMap<String, String> {
 }
 
 /// Whether the node matches the pod's `nodeSelector` and its required node affinity.
-// RENAME: matches_node_affinity
-pub fn matches_demands(pod: &Pod, node: &Node) -> bool {
+pub fn matches_node_affinity(pod: &Pod, node: &Node) -> bool {
     let Some(spec) = &pod.spec else { return true };
     let labels = node_labels(node);
     let matches_labels = spec.node_selector.iter().flatten().all(|(key, value)| labels.get(key) == Some(value));
@@ -23,8 +22,7 @@ pub fn matches_demands(pod: &Pod, node: &Node) -> bool {
 }
 
 /// The Service's selector, if it matches the pod. This runs for every Service of the pod's namespace, so it copies nothing.
-// RENAME: matching_service_selector
-pub fn selector_taking<'a>(service: &'a Service, pod: &Pod) -> Option<&'a BTreeMap<String, String>> {
+pub fn matching_service_selector<'a>(service: &'a Service, pod: &Pod) -> Option<&'a BTreeMap<String, String>> {
     let wanted = service.spec.as_ref()?.selector.as_ref()?;
     wanted.iter().all(|(key, value)| pod.metadata.labels.as_ref().and_then(|labels| labels.get(key)) == Some(value)).then_some(wanted)
 }
@@ -84,8 +82,7 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
 }
 
 /// The first taint with one of `effects` that the pod does not tolerate.
-// RENAME: find_untolerated_taint
-pub fn untolerated<'a>(node: &'a Node, pod: &Pod, effects: &[&str]) -> Option<&'a Taint> {
+pub fn find_untolerated_taint<'a>(node: &'a Node, pod: &Pod, effects: &[&str]) -> Option<&'a Taint> {
     let taints = node.spec.as_ref()?.taints.as_ref()?;
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     let is_untolerated = |taint: &&Taint| !tolerations.iter().any(|toleration| tolerates(toleration, taint));

@@ -12,8 +12,7 @@ use tokio::net::TcpStream;
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(30)).with_interval(Duration::from_secs(10)).with_retries(3);
 /// How long a client has to close its side of a finished stream.
-// RENAME: CLOSE_TIMEOUT
-pub const CLOSE_DEADLINE: Duration = Duration::from_secs(5);
+pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The size of each direction's buffer.
 const BUFFER_BYTES: usize = 32 << 10;
 
@@ -23,15 +22,13 @@ pub fn keep_alive(stream: &TcpStream) {
 }
 
 /// Writes and flushes `bytes`. Without the flush, TLS buffers what the socket does not accept until the next write, which may never come.
-// RENAME: write_and_flush
-pub async fn say(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+pub async fn write_and_flush(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
     to.write_all(bytes).await?;
     to.flush().await
 }
 
 /// Copies in both directions until `backend` reaches EOF or the client's connection fails.
-// RENAME: relay
-pub async fn carry(client: impl AsyncRead + AsyncWrite, backend: impl AsyncRead + AsyncWrite) -> io::Result<()> {
+pub async fn relay(client: impl AsyncRead + AsyncWrite, backend: impl AsyncRead + AsyncWrite) -> io::Result<()> {
     let (mut from_client, mut to_client) = tokio::io::split(client);
     let (mut from, mut to) = tokio::io::split(backend);
     let input = async {
@@ -42,7 +39,7 @@ pub async fn carry(client: impl AsyncRead + AsyncWrite, backend: impl AsyncRead 
                 break;
             }
             // A backend that no longer reads may still have output, so a failed write does not end the relay.
-            is_writable = is_writable && say(&mut to, &buffer[..length]).await.is_ok();
+            is_writable = is_writable && write_and_flush(&mut to, &buffer[..length]).await.is_ok();
         }
         let _ = to.shutdown().await;
         io::Result::Ok(())
@@ -51,7 +48,7 @@ pub async fn carry(client: impl AsyncRead + AsyncWrite, backend: impl AsyncRead 
         let mut buffer = vec![0; BUFFER_BYTES];
         // A peer that closes with unread input causes a reset after its last output. That counts as EOF.
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
-            say(&mut to_client, &buffer[..length]).await?;
+            write_and_flush(&mut to_client, &buffer[..length]).await?;
         }
         to_client.shutdown().await
     };
@@ -60,7 +57,7 @@ pub async fn carry(client: impl AsyncRead + AsyncWrite, backend: impl AsyncRead 
         Err(error) = input => return Err(error),
     };
     // Closing a socket with unread input sends a reset, which would discard the output that was just sent.
-    let _ = tokio::time::timeout(CLOSE_DEADLINE, tokio::io::copy(&mut from_client, &mut tokio::io::sink())).await;
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, tokio::io::copy(&mut from_client, &mut tokio::io::sink())).await;
     result
 }
 
@@ -79,7 +76,7 @@ mod tests {
     async fn written_bytes_are_flushed() {
         let (ours, mut theirs) = duplex(64);
         let mut ours = BufWriter::new(ours);
-        say(&mut ours, b"word").await.unwrap();
+        write_and_flush(&mut ours, b"word").await.unwrap();
         let mut received = [0; 4];
         within(theirs.read_exact(&mut received)).await.unwrap();
         assert_eq!(&received, b"word");
@@ -97,7 +94,7 @@ mod tests {
             client.read_to_string(&mut received).await.unwrap();
             received
         };
-        let (received, result) = within(async { tokio::join!(listen, carry(ours, theirs)) }).await;
+        let (received, result) = within(async { tokio::join!(listen, relay(ours, theirs)) }).await;
         result.unwrap();
         assert_eq!(received, "y\n");
     }

@@ -41,7 +41,7 @@ pub async fn read(store: &Store, encryption: &Encryption, request: &HistoryReque
     }
     let mut versions = Vec::with_capacity(past.versions.len());
     for kv in past.versions.iter().rev() {
-        let text = if kv.version == 0 { Ok(Bytes::new()) } else { encryption.open(&resource, &kv.key, &kv.value).await };
+        let text = if kv.version == 0 { Ok(Bytes::new()) } else { encryption.decrypt(&resource, &kv.key, &kv.value).await };
         match text {
             Ok(value) => versions.push(version(&KeyValue { value, ..kv.clone() }, clock(store, encryption, kv.mod_revision).await?)?),
             Err(error) if versions.is_empty() => return Err(ApiError(StatusCode::INTERNAL_SERVER_ERROR, error.message().to_owned())),
@@ -91,7 +91,7 @@ async fn custom(store: &Store, encryption: &Encryption, kind: &str) -> Result<St
 
 /// Decrypts and parses a stored object.
 async fn decode(encryption: &Encryption, resource: &StoredResource, kv: &KeyValue) -> Option<Value> {
-    serde_json::from_slice(&encryption.open(resource, &kv.key, &kv.value).await.ok()?).ok()
+    serde_json::from_slice(&encryption.decrypt(resource, &kv.key, &kv.value).await.ok()?).ok()
 }
 
 /// The resource of a CustomResourceDefinition, if `kind` refers to it.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tricorn_proto::etcdserverpb::request_op::Request;
 use tricorn_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use tricorn_proto::mvccpb::KeyValue;
-use tricorn_registry::{Store, StoredResource, unchanged};
+use tricorn_registry::{Store, StoredResource, mod_revision_equals};
 
 /// Outside `/registry`, like the join tokens.
 const KEY_PREFIX: &str = "/tricorn/nodes/";
@@ -49,9 +49,9 @@ pub async fn claim(store: &Store, name: &str, keys: &[String], has_node_certific
             return Ok(claim);
         }
         // Compare-and-swap: of two concurrent claims, the loser reads again.
-        let mut compare = vec![unchanged(key.clone().into(), before.map_or(0, |kv| kv.mod_revision))];
+        let mut compare = vec![mod_revision_equals(key.clone().into(), before.map_or(0, |kv| kv.mod_revision))];
         if !node_exists {
-            compare.push(unchanged(node.clone().into(), 0));
+            compare.push(mod_revision_equals(node.clone().into(), 0));
         }
         let put = PutRequest { key: key.clone().into(), value: value.clone().into(), ..PutRequest::default() };
         let success = vec![RequestOp { request: Some(Request::RequestPut(put)) }];

@@ -102,7 +102,7 @@ pub async fn run(
         let listen = || async {
             stop.run_until_cancelled(listen(config.address, &server, owners.clone())).await;
         };
-        runtime.block_on(tricorn_client::persist("the DNS server", stop.clone(), listen));
+        runtime.block_on(tricorn_client::restart_on_panic("the DNS server", stop.clone(), listen));
         Ok(())
     });
     tokio::select! {

@@ -5,8 +5,7 @@ use tonic::{Code, Status};
 use tricorn_store::{Error, mvcc};
 
 /// The metadata key for details of an error. They cannot go into the message, because clients compare it with etcd's.
-// RENAME: REASON_METADATA_KEY
-pub const REASON: &str = "tricorn-reason-bin";
+pub const REASON_METADATA_KEY: &str = "tricorn-reason-bin";
 
 /// The gRPC status that etcd returns for this error.
 pub fn status_of(error: &Error) -> Status {
@@ -35,7 +34,7 @@ pub fn status_of(error: &Error) -> Status {
 fn with_reason(mut status: Status, reason: &str) -> Status {
     // The reason may quote the request, and clients close a connection whose headers are too large.
     let reason: String = reason.chars().take(500).collect();
-    status.metadata_mut().insert_bin(REASON, MetadataValue::from_bytes(reason.as_bytes()));
+    status.metadata_mut().insert_bin(REASON_METADATA_KEY, MetadataValue::from_bytes(reason.as_bytes()));
     status
 }
 

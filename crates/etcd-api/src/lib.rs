@@ -20,7 +20,7 @@ mod transport;
 
 pub use authn::{SignedTokens, TokenMode};
 pub use config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, EtcdApiConfig};
-pub use error::{REASON, status_of};
+pub use error::{REASON_METADATA_KEY, status_of};
 pub use inspect::{inspect_grpc, inspect_json};
 pub use server::{EtcdApi, ServeError, serve};
 pub use transport::listener::Address;

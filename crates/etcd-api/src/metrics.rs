@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tricorn_store::Counter;
-use tricorn_store::mvcc::Census;
+use tricorn_store::mvcc::KeyCount;
 
 use crate::budget::ResponseBudgets;
 use crate::services::ServiceContext;
@@ -45,7 +45,7 @@ pub(crate) struct Metrics {
     /// The checks that have run, by probe and name.
     checks: Mutex<BTreeMap<(&'static str, &'static str), CheckResults>>,
     /// The last key count. Keys are counted at scrape time, so that writes pay nothing for it.
-    key_count: watch::Sender<Option<Census>>,
+    key_count: watch::Sender<Option<KeyCount>>,
     /// Allows one key count at a time.
     key_count_permit: Arc<Semaphore>,
 }

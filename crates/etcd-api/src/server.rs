@@ -113,7 +113,7 @@ async fn start(store: Store, config: EtcdApiConfig, shutdown: CancellationToken)
         });
     let services = with_call_metrics(services.layer((limit_requests, MapResponseLayer::new(guard_body))), metrics.clone());
     let services = services.route_layer(axum::middleware::from_fn(require_grpc));
-    let max_txn_ops = context.store.limits().all_ops();
+    let max_txn_ops = context.store.limits().total_txn_ops();
     let gateway = if config.gateway { gateway::routes(&services, max_bytes, max_txn_ops, &stream_budget) } else { Ok(Router::new()) };
     let http = gateway.map_err(ServeError::Gateway)?.merge(endpoints());
     let clients = if config.http_listen.is_empty() { services.merge(http.clone()) } else { services.fallback(not_found) };
@@ -190,7 +190,7 @@ fn acceptor(tls: &rustls::ServerConfig) -> TlsAcceptor {
 async fn report_health(context: ServiceContext, reporter: tonic_health::server::HealthReporter) {
     let mut leadership = context.store.leadership();
     loop {
-        let has_leader = leadership.borrow_and_update().is_in_touch();
+        let has_leader = leadership.borrow_and_update().is_receiving_updates();
         reporter.set_service_status("", if has_leader { ServingStatus::Serving } else { ServingStatus::NotServing }).await;
         tokio::select! {
             () = context.stop.cancelled() => return,

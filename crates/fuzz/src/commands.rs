@@ -3,7 +3,7 @@
 use anyhow::Result;
 use bytes::Bytes;
 use prost::Message;
-use tricorn_mvcc::{Applied, HistoryLimits, Limits, Machine, Pending, Place, Reader, Span, View, check_command};
+use tricorn_mvcc::{Applied, HistoryLimits, Limits, LogPosition, Machine, PendingWrites, Reader, Span, View, check_command};
 use tricorn_proto::authpb::Permission;
 use tricorn_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
@@ -65,15 +65,15 @@ fn apply(commands: impl Iterator<Item = Command>) -> Result<bool> {
     let (mut machine, mut accepted) = (Machine::load(engine.view()?.as_ref())?, false);
     for (index, command) in (1..).zip(commands) {
         let view = engine.view()?;
-        let mut pending = Pending::new(view.as_ref());
-        let applied = machine.apply(&mut pending, &command, Place { term: 1, index });
-        match &applied.answer {
+        let mut pending = PendingWrites::new(view.as_ref());
+        let applied = machine.apply(&mut pending, &command, LogPosition { term: 1, index });
+        match &applied.result {
             Ok(_) => accepted = true,
             Err(error) => {
                 assert!(!error.is_local() && pending.bytes() == 0, "a rejected command must not write or stop the member: {error}")
             }
         }
-        pending.sweep(2)?;
+        pending.purge_compacted(2)?;
         pending.store(|changes| engine.write(changes, false))?;
         compare(&machine, &applied, engine.view()?.as_ref())?;
     }

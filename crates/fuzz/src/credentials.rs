@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use tricorn_pki::{
     Authority, Claims, JoinToken, Profile, Role, ServiceAccountKey, Usage, Verifier, certificate_info, public_key_from_pem, subject,
 };
-use tricorn_registry::Continuation;
+use tricorn_registry::ContinueToken;
 
 const NOW: Duration = Duration::from_secs(1_800_000_000);
 const DAY: Duration = Duration::from_hours(24);
@@ -66,7 +66,7 @@ pub fn tokens() -> Result<Vec<Vec<u8>>> {
     let seconds = i64::try_from((NOW + DAY).as_secs())?;
     let claims = Claims { aud: vec!["a".to_owned()], exp: seconds, iss: ISSUER.to_owned(), ..Claims::default() };
     let join = JoinToken { authority_hash: "ab".repeat(32), role: Role::Agent, secret: "sesame".to_owned() };
-    let page = Continuation { revision: Some(7), start: "default/name\0".to_owned() };
+    let page = ContinueToken { revision: Some(7), start: "default/name\0".to_owned() };
     Ok([key.sign(&claims)?, join.to_string(), page.encode()].map(String::into_bytes).to_vec())
 }
 
@@ -75,6 +75,6 @@ pub fn token(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
     let now = i64::try_from(NOW.as_secs()).unwrap_or_default();
     let account = SIGNER.as_ref().map(|(_, verifier)| verifier.verify(text, now, &["a".to_owned()]));
-    let accepted = [account.is_some_and(|claims| claims.is_ok()), text.parse::<JoinToken>().is_ok(), Continuation::decode(text).is_ok()];
+    let accepted = [account.is_some_and(|claims| claims.is_ok()), text.parse::<JoinToken>().is_ok(), ContinueToken::decode(text).is_ok()];
     accepted.contains(&true)
 }

@@ -4,9 +4,9 @@ use std::sync::LazyLock;
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
-use tricorn_patch::{FieldSet, Writer, apply, reset_custom_fields};
-use tricorn_schema::custom::{self, Rules};
-use tricorn_schema::{Definitions, Resource, catalog, defaults, kinds, mismatch, prune};
+use tricorn_patch::{FieldSet, WriteContext, apply, reset_custom_fields};
+use tricorn_schema::custom::{self, SchemaValidator};
+use tricorn_schema::{Definitions, Resource, catalog, defaults, find_type_mismatch, kinds, prune};
 
 const GROUP: &str = "apiextensions.k8s.io";
 const KIND: &str = "CustomResourceDefinition";
@@ -39,10 +39,10 @@ fn defined(schema: &Value) -> Option<Value> {
         "group": "example.com", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"}, "versions": [version]}});
     let node = catalog().resource(GROUP, "v1", "customresourcedefinitions").and_then(Resource::schema)?;
     prune(node, &mut definition);
-    if mismatch(node, &definition).is_some() {
+    if find_type_mismatch(node, &definition).is_some() {
         return None;
     }
-    defaults::default(GROUP, KIND, &mut definition);
+    defaults::apply_defaults(GROUP, KIND, &mut definition);
     kinds::prepare_for_create(GROUP, KIND, &mut definition);
     kinds::validate_create(GROUP, KIND, false, &definition).is_empty().then_some(definition)
 }
@@ -53,21 +53,28 @@ pub fn read(bytes: &[u8]) -> bool {
     let Some(mut definition) = defined(&schema) else { return false };
     let schema = definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"].take();
     let mut whole = schema.clone();
-    custom::with_own_fields(&mut whole, &json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}));
-    let types = Definitions::from_schema("Thing", &custom::closed(whole));
+    custom::add_type_and_object_meta(&mut whole, &json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}));
+    let types = Definitions::from_schema("Thing", &custom::close_objects(whole));
     let Some(node) = types.node("Thing").filter(|_| object.is_object()) else { return false };
     prune(node, &mut object);
-    if mismatch(node, &object).is_some() {
+    if find_type_mismatch(node, &object).is_some() {
         return false;
     }
-    custom::default(&schema, &mut object);
+    custom::apply_defaults(&schema, &mut object);
     let Ok(after) = apply(node, Some(&object), &applied, &writer(), true) else { return false };
     let mut errors = Vec::new();
-    Rules::new(&schema).check_object(&after, Some(&object), &mut errors);
+    SchemaValidator::new(&schema).check_object(&after, Some(&object), &mut errors);
     errors.is_empty()
 }
 
-fn writer() -> Writer<'static> {
+fn writer() -> WriteContext<'static> {
     static RESET: LazyLock<FieldSet> = LazyLock::new(|| reset_custom_fields("", true));
-    Writer { manager: "fuzz", api_version: "example.com/v1", time: "2026-01-01T00:00:00Z", subresource: "", builtin: false, reset: &RESET }
+    WriteContext {
+        manager: "fuzz",
+        api_version: "example.com/v1",
+        time: "2026-01-01T00:00:00Z",
+        subresource: "",
+        builtin: false,
+        reset: &RESET,
+    }
 }

@@ -4,7 +4,7 @@
 use anyhow::Result;
 use serde_json::{Value, json};
 use tricorn_meta::Timestamp;
-use tricorn_schema::{Kind, Node, Resource, catalog, columns, defaults, kinds, mismatch, normalize, protobuf, prune};
+use tricorn_schema::{Resource, SchemaNode, ValueType, catalog, columns, defaults, find_type_mismatch, kinds, normalize, protobuf, prune};
 
 /// In place of a path, this byte ends the old object. The remaining choices describe an update to it.
 const UPDATE_MARKER: u8 = u8::MAX;
@@ -28,7 +28,7 @@ impl Choices<'_> {
     }
 
     /// Sets values in an object, up to the next [`UPDATE_MARKER`].
-    fn fill_all(&mut self, node: Node<'_>, object: &mut Value) {
+    fn fill_all(&mut self, node: SchemaNode<'_>, object: &mut Value) {
         while self.0.first().is_some_and(|byte| *byte != UPDATE_MARKER) {
             self.fill(node, object, MAX_DEPTH);
         }
@@ -36,14 +36,14 @@ impl Choices<'_> {
     }
 
     /// Sets one value in `slot`.
-    fn fill(&mut self, node: Node<'_>, slot: &mut Value, depth: usize) {
+    fn fill(&mut self, node: SchemaNode<'_>, slot: &mut Value, depth: usize) {
         match node.kind() {
-            Kind::Object => {
+            ValueType::Object => {
                 if !slot.is_object() {
                     *slot = json!({});
                 }
                 let fields: Vec<&str> = node.field_names().collect();
-                let inner = match node.additional() {
+                let inner = match node.additional_properties() {
                     Some(inner) => Some((self.text(), inner)),
                     None => fields.get(self.of(fields.len() + 1)).and_then(|name| Some(((*name).to_owned(), node.field(name)?))),
                 };
@@ -51,7 +51,7 @@ impl Choices<'_> {
                     self.fill(inner, &mut slot[name], depth - 1);
                 }
             }
-            Kind::Array => {
+            ValueType::Array => {
                 let mut items = if let Value::Array(items) = slot.take() { items } else { Vec::new() };
                 let at = self.of(items.len() + 1);
                 if let Some(inner) = node.items() {
@@ -60,10 +60,10 @@ impl Choices<'_> {
                 }
                 *slot = items.into();
             }
-            Kind::Boolean => *slot = (self.of(2) == 1).into(),
-            Kind::String => *slot = self.text().into(),
-            Kind::Integer => *slot = self.text().parse::<i64>().unwrap_or(1).into(),
-            Kind::Number | Kind::IntOrString | Kind::Quantity | Kind::Any => {
+            ValueType::Boolean => *slot = (self.of(2) == 1).into(),
+            ValueType::String => *slot = self.text().into(),
+            ValueType::Integer => *slot = self.text().parse::<i64>().unwrap_or(1).into(),
+            ValueType::Number | ValueType::IntOrString | ValueType::Quantity | ValueType::Any => {
                 let text = self.text();
                 *slot = serde_json::from_str(&text).unwrap_or(Value::String(text));
             }
@@ -133,14 +133,14 @@ pub fn read(bytes: &[u8]) -> bool {
 }
 
 /// The result of a create, or of an update of `old` through a subresource, and whether it is valid. `None` if a field has the wrong type.
-fn admit(resource: &Resource, node: Node<'_>, mut new: Value, old: Option<(&Value, Option<&str>)>) -> Option<(Value, bool)> {
+fn admit(resource: &Resource, node: SchemaNode<'_>, mut new: Value, old: Option<(&Value, Option<&str>)>) -> Option<(Value, bool)> {
     let (group, kind) = (resource.group.as_str(), resource.kind.as_str());
     (new["apiVersion"], new["kind"]) = (resource.api_version().into(), kind.into());
     prune(node, &mut new);
-    if mismatch(node, &new).is_some() {
+    if find_type_mismatch(node, &new).is_some() {
         return None;
     }
-    defaults::default(group, kind, &mut new);
+    defaults::apply_defaults(group, kind, &mut new);
     match old {
         None => kinds::prepare_for_create(group, kind, &mut new),
         Some((old, subresource)) => kinds::prepare_for_update(group, kind, &mut new, old, subresource),

@@ -11,12 +11,12 @@ use serde_json::Value;
 use tricorn_apiserver::read_object;
 use tricorn_meta::{FieldSelector, LabelSelector, Quantity, Timestamp};
 use tricorn_mvcc::{Change, HistoryLimits, Machine, Reader, Span, Table};
-use tricorn_patch::{FieldSet, Writer, apply, json_patch, merge_patch, reset_fields, strategic_merge, track_update};
+use tricorn_patch::{FieldSet, WriteContext, apply, json_patch, merge_patch, reset_fields, strategic_merge, track_update};
 use tricorn_proto::etcdserverpb::{RangeRequest, WatchRequest};
 use tricorn_proto::peer::AppendRequest;
 use tricorn_proto::takeover::Record;
-use tricorn_registry::Continuation;
-use tricorn_schema::{Node, Resource, catalog, protobuf};
+use tricorn_registry::ContinueToken;
+use tricorn_schema::{Resource, SchemaNode, catalog, protobuf};
 use tricorn_store::{
     Disk, InitialMember, MemoryDisk, Purpose, RestoreConfig, inspect, inspect_etcd, inspect_etcd_log, inspect_log, is_etcd, restore_etcd,
 };
@@ -151,13 +151,13 @@ fn requests(bytes: &[u8]) -> bool {
 /// Parses a request body. It is stored as JSON, so it must survive a JSON round trip.
 fn document(content_type: &str, bytes: &[u8]) -> bool {
     let Ok(value) = read_object(content_type, bytes) else { return false };
-    if tricorn_meta::json::unreadable(&value).is_none() {
+    if tricorn_meta::json::unreadable_reason(&value).is_none() {
         assert_eq!(serde_json::from_str::<Value>(&value.to_string()).ok(), Some(value));
     }
     true
 }
 
-fn pods() -> Option<Node<'static>> {
+fn pods() -> Option<SchemaNode<'static>> {
     catalog().resource("", "v1", "pods").and_then(Resource::schema)
 }
 
@@ -192,9 +192,9 @@ fn applied(bytes: &[u8]) -> bool {
     true
 }
 
-fn writer() -> Writer<'static> {
+fn writer() -> WriteContext<'static> {
     static RESET: LazyLock<FieldSet> = LazyLock::new(|| reset_fields("pods", "", true));
-    Writer { manager: "fuzz", api_version: "v1", time: "2026-01-01T00:00:00Z", subresource: "", builtin: true, reset: &RESET }
+    WriteContext { manager: "fuzz", api_version: "v1", time: "2026-01-01T00:00:00Z", subresource: "", builtin: true, reset: &RESET }
 }
 
 /// Parses the text as a selector, quantity, timestamp and continue token.
@@ -205,7 +205,7 @@ fn words(bytes: &[u8]) -> bool {
         round_trips(text, FieldSelector::parse),
         round_trips(text, str::parse::<Quantity>),
         Timestamp::parse(text).map(Timestamp::rfc3339).is_some_and(|plain| round_trips(&plain, |text| Timestamp::parse(text).ok_or(()))),
-        Continuation::decode(text).is_ok(),
+        ContinueToken::decode(text).is_ok(),
     ];
     accepted.contains(&true)
 }

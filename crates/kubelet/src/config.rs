@@ -34,8 +34,7 @@ pub struct KubeletConfig {
     /// Sysctls outside the safe set that pods may set: names, or prefixes that end in `*`.
     pub allowed_unsafe_sysctls: Vec<String>,
     /// The CIDR of all pods.
-    // RENAME: cluster_cidr
-    pub pod_cidr_all: String,
+    pub cluster_cidr: String,
     /// Certificate that 10250 is served with, PEM.
     pub tls_cert: PathBuf,
     /// Its key, PEM.
@@ -84,7 +83,7 @@ impl KubeletConfig {
             resolv_conf: None,
             private_registry: None,
             allowed_unsafe_sysctls: Vec::new(),
-            pod_cidr_all: "10.42.0.0/16".into(),
+            cluster_cidr: "10.42.0.0/16".into(),
             tls_cert: root_dir.join("pki/kubelet.crt"),
             tls_key: root_dir.join("pki/kubelet.key"),
             client_ca: root_dir.join("pki/ca.crt"),

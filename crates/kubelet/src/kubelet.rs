@@ -129,7 +129,7 @@ fn supervised<F: Future<Output = ()>>(
     work: fn(Arc<Context>, CancellationToken) -> F,
 ) -> impl Future<Output = ()> + use<F> {
     let (context, stop) = (context.clone(), stop.clone());
-    tricorn_client::persist(what, stop.clone(), move || work(context.clone(), stop.clone()))
+    tricorn_client::restart_on_panic(what, stop.clone(), move || work(context.clone(), stop.clone()))
 }
 
 /// Imports every image archive in a directory. An archive that fails is logged and skipped.

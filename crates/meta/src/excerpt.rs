@@ -18,8 +18,7 @@ pub fn excerpt(text: &[u8], paths: &[&str]) -> Result<Value, serde_json::Error> 
 }
 
 /// Returns the raw JSON at a dotted path of objects. The rest of `text` is not parsed.
-// RENAME: raw_value_at
-pub fn part<'t>(text: &'t [u8], path: &str) -> Option<&'t str> {
+pub fn raw_value_at<'t>(text: &'t [u8], path: &str) -> Option<&'t str> {
     let found = Cell::new(None);
     // A serde visitor can only stop early by returning an error.
     let _ended = RawValueSeed { path, found: &found }.deserialize(&mut serde_json::Deserializer::from_slice(text));
@@ -142,11 +141,11 @@ mod tests {
 
     #[test]
     fn raw_value_is_found_without_parsing_the_rest() {
-        assert_eq!(part(POD, "metadata.name"), Some("\"a\""));
-        assert_eq!(part(POD, "spec.node"), Some("\"n\""));
-        assert_eq!(part(br#"{"a": {"b": [1, 2]}, "c": nonsense"#, "a"), Some(r#"{"b": [1, 2]}"#));
+        assert_eq!(raw_value_at(POD, "metadata.name"), Some("\"a\""));
+        assert_eq!(raw_value_at(POD, "spec.node"), Some("\"n\""));
+        assert_eq!(raw_value_at(br#"{"a": {"b": [1, 2]}, "c": nonsense"#, "a"), Some(r#"{"b": [1, 2]}"#));
         for nowhere in ["kind", "metadata.uid", "spec.containers.env", "status.phase"] {
-            assert_eq!(part(POD, nowhere), None, "{nowhere}");
+            assert_eq!(raw_value_at(POD, nowhere), None, "{nowhere}");
         }
     }
 
@@ -158,7 +157,7 @@ mod tests {
             let (text, there) = (serde_json::to_vec(&tree).unwrap(), crate::json::get(&tree, &path));
             let kept = excerpt(&text, &[&path]).unwrap();
             prop_assert_eq!(crate::json::get(&kept, &path), there);
-            prop_assert_eq!(part(&text, &path).map(str::to_owned), there.map(Value::to_string));
+            prop_assert_eq!(raw_value_at(&text, &path).map(str::to_owned), there.map(Value::to_string));
         }
     }
 }

@@ -42,14 +42,13 @@ impl FieldPath {
 }
 
 /// Returns the longest prefix of `text` that fits in `bytes` and ends on a character boundary.
-// RENAME: truncate_to_bytes
-pub fn beginning(text: &str, bytes: usize) -> &str {
+pub fn truncate_to_bytes(text: &str, bytes: usize) -> &str {
     (0..=bytes.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
 }
 
 /// Truncates a path segment. A client can send a megabyte-long key, which the path of every field below it would copy.
 fn truncate_segment(name: &str) -> &str {
-    beginning(name, 1024)
+    truncate_to_bytes(name, 1024)
 }
 
 impl fmt::Display for FieldPath {

@@ -104,22 +104,20 @@ pub const MAX_DEPTH: usize = 120;
 
 /// Whether `value` nests more than `levels` arrays and objects deep.
 #[must_use]
-// RENAME: exceeds_depth
-pub fn nests_deeper(value: &Value, levels: usize) -> bool {
+pub fn exceeds_depth(value: &Value, levels: usize) -> bool {
     match value {
-        Value::Array(items) => levels == 0 || items.iter().any(|item| nests_deeper(item, levels - 1)),
-        Value::Object(fields) => levels == 0 || fields.values().any(|field| nests_deeper(field, levels - 1)),
+        Value::Array(items) => levels == 0 || items.iter().any(|item| exceeds_depth(item, levels - 1)),
+        Value::Object(fields) => levels == 0 || fields.values().any(|field| exceeds_depth(field, levels - 1)),
         _ => false,
     }
 }
 
 /// Counts the objects that are list items, at any depth.
 #[must_use]
-// RENAME: count_list_objects
-pub fn items_in(value: &Value) -> usize {
+pub fn count_list_objects(value: &Value) -> usize {
     match value {
-        Value::Array(items) => items.iter().map(|item| usize::from(item.is_object()) + items_in(item)).sum(),
-        Value::Object(fields) => fields.values().map(items_in).sum(),
+        Value::Array(items) => items.iter().map(|item| usize::from(item.is_object()) + count_list_objects(item)).sum(),
+        Value::Object(fields) => fields.values().map(count_list_objects).sum(),
         _ => 0,
     }
 }
@@ -154,8 +152,7 @@ fn unescaped(text: &str) -> Cow<'_, str> {
 
 /// Returns why `object` could not be parsed again after being stored, or `None` if it could.
 #[must_use]
-// RENAME: unreadable_reason
-pub fn unreadable(object: &Value) -> Option<String> {
+pub fn unreadable_reason(object: &Value) -> Option<String> {
     fn find_problem(value: &Value, levels: usize) -> Option<String> {
         match value {
             Value::Array(_) | Value::Object(_) if levels == 0 => Some(format!("nests deeper than {MAX_DEPTH} levels")),
@@ -172,8 +169,7 @@ pub fn unreadable(object: &Value) -> Option<String> {
 
 /// Serializes like Go's `encoding/json`, which escapes the characters that are special in HTML or JavaScript.
 #[must_use]
-// RENAME: to_html_escaped_json
-pub fn html_safe(value: &Value) -> String {
+pub fn to_html_escaped_json(value: &Value) -> String {
     const ESCAPES: [(char, &str); 5] =
         [('<', r"\u003c"), ('>', r"\u003e"), ('&', r"\u0026"), ('\u{2028}', r"\u2028"), ('\u{2029}', r"\u2029")];
     ESCAPES.iter().fold(
@@ -184,14 +180,13 @@ pub fn html_safe(value: &Value) -> String {
 
 /// Formats like Go's `%v`, which some upstream error messages use.
 #[must_use]
-// RENAME: format_like_go
-pub fn printed(value: &Value) -> String {
+pub fn format_like_go(value: &Value) -> String {
     match value {
         Value::Null => "<nil>".to_owned(),
         Value::String(text) => text.clone(),
-        Value::Array(items) => format!("[{}]", items.iter().map(printed).collect::<Vec<_>>().join(" ")),
+        Value::Array(items) => format!("[{}]", items.iter().map(format_like_go).collect::<Vec<_>>().join(" ")),
         Value::Object(fields) => {
-            let mut fields: Vec<_> = fields.iter().map(|(name, value)| format!("{name}:{}", printed(value))).collect();
+            let mut fields: Vec<_> = fields.iter().map(|(name, value)| format!("{name}:{}", format_like_go(value))).collect();
             fields.sort();
             format!("map[{}]", fields.join(" "))
         }
@@ -207,7 +202,7 @@ mod tests {
     #[test]
     fn values_are_formatted_like_go() {
         let value = json!({"spec": {"replicas": "x", "list": [1, null, {"b": true, "a": ""}]}});
-        assert_eq!(printed(&value), "map[spec:map[list:[1 <nil> map[a: b:true]] replicas:x]]");
+        assert_eq!(format_like_go(&value), "map[spec:map[list:[1 <nil> map[a: b:true]] replicas:x]]");
     }
 
     #[test]

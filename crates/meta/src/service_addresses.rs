@@ -32,8 +32,7 @@ impl ServiceAddresses {
     }
 
     /// The addresses as integers, for the allocator.
-    // RENAME: range
-    pub fn numbers(&self) -> Range<u32> {
+    pub fn range(&self) -> Range<u32> {
         self.0.clone()
     }
 }
@@ -55,7 +54,7 @@ mod tests {
         ] {
             let block = ServiceAddresses::parse(cidr).unwrap();
             let (lowest, highest): (Ipv4Addr, Ipv4Addr) = (lowest.parse().unwrap(), highest.parse().unwrap());
-            assert_eq!((block.first(), block.numbers().end - block.numbers().start), (lowest, count), "{cidr}");
+            assert_eq!((block.first(), block.range().end - block.range().start), (lowest, count), "{cidr}");
             assert!(block.contains(lowest) && block.contains(highest), "{cidr}");
             let outside = [lowest.to_bits() - 1, highest.to_bits() + 1].map(Ipv4Addr::from_bits);
             assert!(!outside.into_iter().any(|address| block.contains(address)), "{cidr}");
@@ -65,7 +64,7 @@ mod tests {
     #[test]
     fn tiny_and_invalid_cidrs_have_no_addresses() {
         for cidr in ["10.1.2.4/31", "10.1.2.4/32", "255.255.255.255/32", "10.1.2.4/33"] {
-            assert!(ServiceAddresses::parse(cidr).unwrap().numbers().is_empty(), "{cidr}");
+            assert!(ServiceAddresses::parse(cidr).unwrap().range().is_empty(), "{cidr}");
         }
         for cidr in ["fd00::/112", "10.1.2.4", "10.1.2/24", "10.1.2.0/x", ""] {
             assert_eq!(ServiceAddresses::parse(cidr), None, "{cidr}");

@@ -292,8 +292,7 @@ impl Status {
 
     /// Prepends `prefix` to the message.
     #[must_use]
-    // RENAME: with_message_prefix
-    pub fn preceded_by(mut self, prefix: &str) -> Self {
+    pub fn with_message_prefix(mut self, prefix: &str) -> Self {
         self.message.insert_str(0, prefix);
         self
     }
@@ -301,8 +300,7 @@ impl Status {
     /// Truncates a long message and drops its details. Use this for untrusted clients: messages quote the request, and a response occupies
     /// memory until the client reads it.
     #[must_use]
-    // RENAME: truncated
-    pub fn brief(self) -> Self {
+    pub fn truncated(self) -> Self {
         match self.message.char_indices().nth(2048) {
             Some((end, _)) => Self { message: format!("{}...", &self.message[..end]), details: None, ..self },
             None => self,
@@ -426,7 +424,7 @@ mod tests {
             (Status::unauthorized(""), 401, "Unauthorized"),
             (Status::too_large("limit is 3"), 413, "Request entity too large: limit is 3"),
             (
-                Status::already_exists("", "pods", "a").preceded_by("object is being deleted: "),
+                Status::already_exists("", "pods", "a").with_message_prefix("object is being deleted: "),
                 409,
                 "object is being deleted: pods \"a\" already exists",
             ),

@@ -11,6 +11,6 @@ pub(crate) mod rows;
 
 pub use access::Access;
 pub(crate) use change::run;
-pub use change::{TokenChange, names_keys};
-pub use permissions::{Permissions, RightsCache};
+pub use change::{TokenChange, is_valid_permission};
+pub use permissions::{PermissionCache, Permissions};
 pub use rows::AuthState;

@@ -63,8 +63,7 @@ impl Reader<'_> {
     ///
     /// Returns `None` if the rows exceed the memory limit. [`Reader::export_lengths`] and [`Reader::export_rows`] then stream the same
     /// rows.
-    // RENAME: export_all
-    pub fn whole<E: From<Error>>(&self, progress: Progress<'_, E>) -> Result<Option<Vec<EtcdRow>>, E> {
+    pub fn export_all<E: From<Error>>(&self, progress: Progress<'_, E>) -> Result<Option<Vec<EtcdRow>>, E> {
         let (mut rows, mut bytes) = (Vec::<(Revision, EtcdRow)>::new(), 0);
         self.scan_versions::<E>(progress, &mut |version| {
             let row = version.to_etcd_row(self.view)?;
@@ -84,8 +83,7 @@ impl Reader<'_> {
 
     /// Calls `take` for every row of history in revision order, with its key in etcd's database and the length of its value. `progress` is
     /// called periodically while rows are scanned and sorted.
-    // RENAME: export_lengths
-    pub fn lengths<E: From<Error>>(&self, progress: Progress<'_, E>, take: TakeLength<'_, E>) -> Result<(), E> {
+    pub fn export_lengths<E: From<Error>>(&self, progress: Progress<'_, E>, take: TakeLength<'_, E>) -> Result<(), E> {
         self.sorted::<(u32, bool), E>(
             progress,
             &mut |version| Ok(Some((u32::try_from(version.message().length()).unwrap_or(u32::MAX), version.record.is_none()))),
@@ -94,11 +92,10 @@ impl Reader<'_> {
     }
 
     /// Like [`Reader::export_lengths`], but with the values, which are looked up in batches.
-    // RENAME: export_rows
-    pub fn in_order<E: From<Error>>(&self, progress: Progress<'_, E>, take: TakeRow<'_, E>) -> Result<(), E> {
+    pub fn export_rows<E: From<Error>>(&self, progress: Progress<'_, E>, take: TakeRow<'_, E>) -> Result<(), E> {
         let purge_position = purge_position(self.view)?.0.main;
         // Half of the memory is for keys, and half for the rows that are looked up.
-        let half = self.holding(self.sort_bytes / 2);
+        let half = self.with_sort_memory(self.sort_bytes / 2);
         let mut batch = Batch::new(half);
         let mut key_of = |version: &KeyVersion<'_>| -> Result<Option<Box<[u8]>>> {
             Ok((version.revision.main <= purge_position).then(|| version.key.into()))

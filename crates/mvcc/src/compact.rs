@@ -1,7 +1,7 @@
 //! Physical compaction: walks the log in small steps and deletes the rows that a compaction has made unreadable.
 
 use crate::Result;
-use crate::pending::Pending;
+use crate::pending::PendingWrites;
 use crate::read::{COMPACTED, counter};
 use crate::record::{LogRow, Revision, log_key, old_key, split_log_key};
 use crate::table::{Table, View};
@@ -19,12 +19,11 @@ pub(crate) fn purge_position(view: &dyn View) -> Result<(Revision, bool)> {
     Ok((last, row.strip_prefix(&log_key(last)) == Some(&[NO_EARLIER_ROWS])))
 }
 
-impl Pending<'_> {
+impl PendingWrites<'_> {
     /// Deletes compacted rows, scanning at most `rows` log rows. Returns whether it has finished.
     ///
     /// Each member runs this on its own schedule, since it changes nothing that can be read.
-    // RENAME: purge_compacted
-    pub fn sweep(&mut self, rows: usize) -> Result<bool> {
+    pub fn purge_compacted(&mut self, rows: usize) -> Result<bool> {
         let compacted = counter(&*self, COMPACTED, -1)?;
         let (from, is_clear) = purge_position(&*self)?;
         if from.main > compacted || compacted <= 0 {

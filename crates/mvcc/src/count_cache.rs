@@ -22,12 +22,11 @@ const MAX_BOUNDS_BYTES: usize = 4 << 10;
 
 /// Recent counts of ranges that exceeded their limit. They are valid for every view of one store.
 #[derive(Debug, Default)]
-// RENAME: CountCache
-pub struct Counts(Mutex<VecDeque<CachedCount>>);
+pub struct CountCache(Mutex<VecDeque<CachedCount>>);
 
 #[derive(Debug, Clone, PartialEq)]
 struct CachedCount {
-    census: Census,
+    census: KeyCount,
     bounds: Bounds,
     /// Derived from the count of a longer range.
     is_suffix: bool,
@@ -35,7 +34,7 @@ struct CachedCount {
     is_pinned: bool,
 }
 
-impl Counts {
+impl CountCache {
     /// The shortest cached range that has the same end and starts no later. Prefers the last of `revisions`, and otherwise accepts any of
     /// them. It need not be the previous page, because clients rotate between members.
     fn find_enclosing(&self, request: &RangeRequest, revisions: RangeInclusive<i64>) -> Option<CachedCount> {
@@ -52,7 +51,7 @@ impl Counts {
     }
 
     /// Caches a count in place of its `source`, so that a long list does not evict other lists. The count of the first page is kept.
-    fn insert(&self, request: &RangeRequest, census: Census, source: Option<&CachedCount>) {
+    fn insert(&self, request: &RangeRequest, census: KeyCount, source: Option<&CachedCount>) {
         if Bounds::size_bytes(request) > MAX_BOUNDS_BYTES {
             return;
         }
@@ -69,8 +68,7 @@ impl Counts {
 
 /// The number of keys at a revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-// RENAME: KeyCount
-pub struct Census {
+pub struct KeyCount {
     /// The revision at which the keys were counted.
     pub revision: i64,
     /// The number of keys.
@@ -91,24 +89,22 @@ pub(crate) enum AfterKey {
 impl<'v> Reader<'v> {
     /// Uses and fills a count cache.
     #[must_use]
-    // RENAME: with_count_cache
-    pub fn counting(self, counts: &'v Counts) -> Self {
+    pub fn with_count_cache(self, counts: &'v CountCache) -> Self {
         Self { counts: Some(counts), ..self }
     }
 
     /// Counts all keys. Given an `earlier` count of the same store, reads only the log since then, if that is short and not compacted.
-    // RENAME: key_count
-    pub fn census(&self, earlier: Option<Census>) -> Result<Census> {
+    pub fn key_count(&self, earlier: Option<KeyCount>) -> Result<KeyCount> {
         let all = Span::From(&[]);
         let keys = match self.update_count(all, earlier)? {
             Some(keys) => keys,
             None => self.keys_at(all, self.revision)?,
         };
-        Ok(Census { revision: self.revision, keys })
+        Ok(KeyCount { revision: self.revision, keys })
     }
 
     /// Updates an earlier count of a span from the log. `None` if the log is compacted or has more changes than the span had keys.
-    fn update_count(&self, span: Span<'_>, earlier: Option<Census>) -> Result<Option<i64>> {
+    fn update_count(&self, span: Span<'_>, earlier: Option<KeyCount>) -> Result<Option<i64>> {
         let Some(earlier) = earlier.filter(|earlier| (self.compacted..=self.revision).contains(&earlier.revision)) else { return Ok(None) };
         Ok(self.gained(span, earlier.revision, earlier.keys)?.map(|gained| earlier.keys + gained))
     }
@@ -145,7 +141,7 @@ impl<'v> Reader<'v> {
             let revision = if self.is_writing { at.min(self.revision - 1) } else { at };
             let since = if revision < at { self.gained(Span::new(&request.key, &request.range_end), revision, keys)? } else { Some(0) };
             if let Some(since) = since {
-                counts.insert(request, Census { revision, keys: keys - since }, source.as_ref());
+                counts.insert(request, KeyCount { revision, keys: keys - since }, source.as_ref());
             }
         }
         Ok(keys)
@@ -232,7 +228,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::tests::{EmptyView, delete, put, run};
-    use crate::{Machine, Pending, Place};
+    use crate::{LogPosition, Machine, PendingWrites};
     use proptest::collection::vec;
     use proptest::prelude::*;
     use tricorn_proto::etcdserverpb::request_op::Request;
@@ -246,25 +242,26 @@ mod tests {
 
     #[test]
     fn later_page_does_not_scan_the_remaining_keys() {
-        let (mut rows, mut machine, counts) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap(), Counts::default());
+        let (mut rows, mut machine, counts) = (PendingWrites::new(&EmptyView), Machine::load(&EmptyView).unwrap(), CountCache::default());
         (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
-        assert_eq!(Reader::open(&rows).unwrap().counting(&counts).range(&page(1, 0, 10, 0)).unwrap().count, 100);
+        assert_eq!(Reader::open(&rows).unwrap().with_count_cache(&counts).range(&page(1, 0, 10, 0)).unwrap().count, 100);
         rows.delete(Table::CURRENT, vec![90].into());
         let (reader, third) = (Reader::open(&rows).unwrap(), page(21, 0, 10, 101));
         assert_eq!(reader.range(&third).unwrap().count, 79);
-        assert_eq!(reader.counting(&counts).range(&third).unwrap().count, 80);
+        assert_eq!(reader.with_count_cache(&counts).range(&third).unwrap().count, 80);
     }
 
     #[test]
     fn page_at_a_later_revision_scans_the_shorter_side() {
         // Key 90 is removed behind the log's back, so only a scan of the remaining keys notices.
         for (first, expected) in [(21, 81), (81, 20)] {
-            let (mut rows, mut machine, counts) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap(), Counts::default());
+            let (mut rows, mut machine, counts) =
+                (PendingWrites::new(&EmptyView), Machine::load(&EmptyView).unwrap(), CountCache::default());
             (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
-            Reader::open(&rows).unwrap().counting(&counts).range(&page(1, 0, 2, 0)).unwrap();
+            Reader::open(&rows).unwrap().with_count_cache(&counts).range(&page(1, 0, 2, 0)).unwrap();
             [delete(5), put(200, Vec::new())].into_iter().for_each(|change| run(&mut machine, &mut rows, change));
             rows.delete(Table::CURRENT, vec![90].into());
-            assert_eq!(Reader::open(&rows).unwrap().counting(&counts).range(&page(first, 0, 2, 0)).unwrap().count, expected);
+            assert_eq!(Reader::open(&rows).unwrap().with_count_cache(&counts).range(&page(first, 0, 2, 0)).unwrap().count, expected);
         }
     }
 
@@ -281,16 +278,16 @@ mod tests {
 
     #[test]
     fn write_txn_caches_the_count_of_the_previous_revision() {
-        let counts = Counts::default();
-        let (mut rows, mut machine) = (Pending::new(&EmptyView).counting(&counts), Machine::load(&EmptyView).unwrap());
+        let counts = CountCache::default();
+        let (mut rows, mut machine) = (PendingWrites::new(&EmptyView).with_count_cache(&counts), Machine::load(&EmptyView).unwrap());
         (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
         run(&mut machine, &mut rows, counting_txn(vec![delete(1), delete(2)], &page(1, 0, 2, 0)));
-        assert_eq!(Vec::from_iter(counts.0.lock().iter().map(|known| known.census)), [Census { revision: 101, keys: 100 }]);
+        assert_eq!(Vec::from_iter(counts.0.lock().iter().map(|known| known.census)), [KeyCount { revision: 101, keys: 100 }]);
     }
 
     #[test]
     fn counting_decodes_no_records_even_at_a_past_revision() {
-        let (mut rows, mut machine) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap());
+        let (mut rows, mut machine) = (PendingWrites::new(&EmptyView), Machine::load(&EmptyView).unwrap());
         (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
         for change in [delete(50), delete(51), delete(52), put(50, Vec::new()), put(60, Vec::new()), delete(2), put(200, Vec::new())] {
             run(&mut machine, &mut rows, change);
@@ -303,20 +300,23 @@ mod tests {
 
     #[test]
     fn paginated_list_uses_two_cache_entries() {
-        let (mut rows, mut machine, counts) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap(), Counts::default());
+        let (mut rows, mut machine, counts) = (PendingWrites::new(&EmptyView), Machine::load(&EmptyView).unwrap(), CountCache::default());
         (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
         for key in 1..100 {
-            assert_eq!(Reader::open(&rows).unwrap().counting(&counts).range(&page(key, 0, 1, 101)).unwrap().count, 101 - i64::from(key));
+            assert_eq!(
+                Reader::open(&rows).unwrap().with_count_cache(&counts).range(&page(key, 0, 1, 101)).unwrap().count,
+                101 - i64::from(key)
+            );
         }
         assert_eq!(counts.0.lock().len(), 2);
     }
 
     #[test]
     fn pinned_list_keeps_its_entry_alongside_an_unpinned_one() {
-        let (mut rows, mut machine, counts) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap(), Counts::default());
+        let (mut rows, mut machine, counts) = (PendingWrites::new(&EmptyView), Machine::load(&EmptyView).unwrap(), CountCache::default());
         (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
         for (key, revision) in [(1, 0), (11, 101), (15, 0)] {
-            Reader::open(&rows).unwrap().counting(&counts).range(&page(key, 0, 10, revision)).unwrap();
+            Reader::open(&rows).unwrap().with_count_cache(&counts).range(&page(key, 0, 10, revision)).unwrap();
             run(&mut machine, &mut rows, put(key, Vec::new()));
         }
         assert_eq!(counts.find_enclosing(&page(21, 0, 10, 101), 101..=101).unwrap().census.keys, 90);
@@ -325,34 +325,35 @@ mod tests {
     #[test]
     fn recount_uses_the_log_unless_it_is_compacted() {
         for (compacted, expected) in [(-1, 78), (101, 78), (102, 77)] {
-            let (mut rows, mut machine, counts) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap(), Counts::default());
+            let (mut rows, mut machine, counts) =
+                (PendingWrites::new(&EmptyView), Machine::load(&EmptyView).unwrap(), CountCache::default());
             (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
             for key in [1, 11, 21] {
-                Reader::open(&rows).unwrap().counting(&counts).range(&page(key, 80, 10, 0)).unwrap();
+                Reader::open(&rows).unwrap().with_count_cache(&counts).range(&page(key, 80, 10, 0)).unwrap();
             }
             for change in [delete(2), delete(3), delete(90), put(2, Vec::new()), put(4, Vec::new())] {
                 run(&mut machine, &mut rows, change);
             }
             // Only a scan of the keys notices this deletion.
             rows.delete(Table::CURRENT, vec![70].into());
-            assert_eq!(Reader::new(&rows, 106, compacted).counting(&counts).range(&page(1, 80, 10, 0)).unwrap().count, expected);
+            assert_eq!(Reader::new(&rows, 106, compacted).with_count_cache(&counts).range(&page(1, 80, 10, 0)).unwrap().count, expected);
         }
     }
 
     #[test]
     fn key_count_continues_from_an_earlier_count() {
-        let (mut rows, mut machine) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap());
+        let (mut rows, mut machine) = (PendingWrites::new(&EmptyView), Machine::load(&EmptyView).unwrap());
         (1..=10).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
-        let first = Reader::open(&rows).unwrap().census(None).unwrap();
-        assert_eq!(first, Census { revision: 11, keys: 10 });
+        let first = Reader::open(&rows).unwrap().key_count(None).unwrap();
+        assert_eq!(first, KeyCount { revision: 11, keys: 10 });
         for change in [delete(1), delete(2), put(1, Vec::new()), put(3, Vec::new()), put(20, Vec::new()), put(21, Vec::new())] {
             run(&mut machine, &mut rows, change);
         }
         // Only a scan of the keys finds this one.
         rows.put(Table::CURRENT, vec![90].into(), "no record".into());
-        let keys = |compacted, earlier| Reader::new(&rows, 17, compacted).census(Some(earlier)).unwrap().keys;
+        let keys = |compacted, earlier| Reader::new(&rows, 17, compacted).key_count(Some(earlier)).unwrap().keys;
         assert_eq!([keys(-1, first), keys(11, first), keys(12, first)], [11, 11, 12]);
-        assert_eq!([keys(-1, Census { revision: 18, ..first }), keys(-1, Census { revision: 3, keys: 2 })], [12, 12]);
+        assert_eq!([keys(-1, KeyCount { revision: 18, ..first }), keys(-1, KeyCount { revision: 3, keys: 2 })], [12, 12]);
     }
 
     proptest! {
@@ -360,16 +361,16 @@ mod tests {
         fn cache_does_not_change_write_responses(
             txns in vec((vec((1..12_u8, 0..3_u8), 0..4), 1..12_u8, prop::sample::select(&[0, 8][..]), 1..3_i64, 0..3_i64), 0..40),
         ) {
-            let counts = Counts::default();
-            let mut both = [Pending::new(&EmptyView), Pending::new(&EmptyView).counting(&counts)].map(|rows| (Machine::load(&EmptyView).unwrap(), rows));
+            let counts = CountCache::default();
+            let mut both = [PendingWrites::new(&EmptyView), PendingWrites::new(&EmptyView).with_count_cache(&counts)].map(|rows| (Machine::load(&EmptyView).unwrap(), rows));
             for (changes, key, range_end, limit, back) in txns {
                 let changes = changes.into_iter().map(|(key, what)| if what > 0 { put(key, Vec::new()) } else { delete(key) }).collect();
                 let range = page(key, range_end, limit, if back == 0 { 0 } else { both[0].0.revision() - back + 1 });
                 let command = Command { op: Some(counting_txn(changes, &range)), ..Command::default() };
-                let [plain, counted] = both.each_mut().map(|(machine, rows)| machine.apply(rows, &command, Place { term: 1, index: 1 }).answer);
+                let [plain, counted] = both.each_mut().map(|(machine, rows)| machine.apply(rows, &command, LogPosition { term: 1, index: 1 }).result);
                 prop_assert_eq!(plain, counted);
                 let reader = Reader::open(&both[1].1).unwrap();
-                prop_assert_eq!(reader.counting(&counts).range(&range), reader.range(&range));
+                prop_assert_eq!(reader.with_count_cache(&counts).range(&range), reader.range(&range));
             }
         }
 
@@ -377,18 +378,18 @@ mod tests {
         fn cache_does_not_change_read_responses(
             steps in vec((1..12_u8, any::<bool>(), vec((1..12_u8, prop::sample::select(&[0, 8][..]), 0..4_i64, 0..3_i64, 0..8_u8), 0..8)), 0..40),
         ) {
-            let (mut rows, mut machine, counts) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap(), Counts::default());
+            let (mut rows, mut machine, counts) = (PendingWrites::new(&EmptyView), Machine::load(&EmptyView).unwrap(), CountCache::default());
             for (key, stays, pages) in steps {
                 run(&mut machine, &mut rows, if stays || key % 2 == 0 { put(key, vec![key]) } else { delete(key) });
                 let reader = Reader::open(&rows).unwrap();
                 for (key, range_end, limit, back, sort) in pages {
                     let plain = page(key, range_end, limit, if back == 0 { 0 } else { reader.revision() - back + 1 });
                     let request = RangeRequest { count_only: sort == 0, min_mod_revision: i64::from(sort == 1) * 5, ..plain };
-                    prop_assert_eq!(reader.counting(&counts).range(&request), reader.range(&request));
+                    prop_assert_eq!(reader.with_count_cache(&counts).range(&request), reader.range(&request));
                     let all = reader.range(&page(key, range_end, 0, request.revision));
                     prop_assert_eq!(reader.range(&request).map(|some| some.count), all.map(|all| all.count));
                     for bytes in [1, usize::MAX] {
-                        prop_assert_eq!(reader.counting(&counts).page(&request, bytes), reader.page(&request, bytes));
+                        prop_assert_eq!(reader.with_count_cache(&counts).page(&request, bytes), reader.page(&request, bytes));
                     }
                 }
             }

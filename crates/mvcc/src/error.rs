@@ -73,14 +73,12 @@ pub enum Error {
     #[error("etcdserver: request is too large")]
     RequestTooLarge,
     /// The response exceeds the gRPC message limit, or the lower limit for writes.
-    #[error("grpc: trying to send message larger than max ({bytes} vs. {most})")]
-    // RENAME: ResponseTooLarge
-    AnswerTooLarge {
+    #[error("grpc: trying to send message larger than max ({bytes} vs. {max})")]
+    ResponseTooLarge {
         /// The size reached so far.
         bytes: usize,
         /// The limit in bytes.
-        // RENAME: max
-        most: usize,
+        max: usize,
     },
     /// The quota is used up.
     #[error("etcdserver: mvcc: database space exceeded")]
@@ -155,8 +153,7 @@ pub enum Error {
     },
     /// The client has gone, or the memory budget for its response is exhausted.
     #[error("context canceled")]
-    // RENAME: Canceled
-    Abandoned,
+    Canceled,
     /// A command from a later version. The member must stop instead of skipping it, because other members have applied it.
     #[error("etcdserver: the command has no operation that this version supports")]
     UnknownCommand,
@@ -213,10 +210,10 @@ impl Error {
             | Self::PermissionNotGranted
             | Self::AuthNotEnabled
             | Self::Fenced { .. } => Code::FailedPrecondition,
-            Self::NoSpace | Self::AnswerTooLarge { .. } => Code::ResourceExhausted,
+            Self::NoSpace | Self::ResponseTooLarge { .. } => Code::ResourceExhausted,
             Self::PermissionDenied => Code::PermissionDenied,
             Self::InvalidAuthToken => Code::Unauthenticated,
-            Self::NoPasswordUser | Self::PasswordTooLong | Self::Abandoned => Code::Unknown,
+            Self::NoPasswordUser | Self::PasswordTooLong | Self::Canceled => Code::Unknown,
             Self::State(_) | Self::Unreadable(_) | Self::UnknownCommand => Code::Internal,
             Self::Corrupt => Code::DataLoss,
         }

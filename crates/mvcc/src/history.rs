@@ -23,13 +23,12 @@ pub struct HistoryLimits {
     /// Bytes of the events found.
     pub bytes: usize,
     /// Whether events include `prev_kv`, which can be very large for a revision that deleted many keys.
-    // RENAME: prev_kv
-    pub previous: bool,
+    pub prev_kv: bool,
 }
 
 impl Default for HistoryLimits {
     fn default() -> Self {
-        Self { rows: 4096, bytes: 1 << 20, previous: true }
+        Self { rows: 4096, bytes: 1 << 20, prev_kv: true }
     }
 }
 
@@ -74,7 +73,7 @@ impl Reader<'_> {
             rows += 1;
             let row = LogRow::decode(row)?;
             if span.contains(row.key) {
-                bytes += self.event(revision, &row, limits.previous)?.map_or(0, |event| found.push(revision, event));
+                bytes += self.event(revision, &row, limits.prev_kv)?.map_or(0, |event| found.push(revision, event));
             }
             cursor.advance()?;
         }
@@ -84,8 +83,7 @@ impl Reader<'_> {
     /// The same events, found by key instead of through the log. This is cheap for a span with few changes, however busy other keys are: a
     /// key costs two rows plus its changes. Returns `None` if there are more than `limits.rows` events, if more than `max_scanned` rows
     /// would be scanned, or if `from` is not after the compacted revision, whose complete events are only in the log.
-    // RENAME: history_by_key
-    pub fn history_of_few(&self, from: i64, span: Span<'_>, limits: HistoryLimits, max_scanned: usize) -> Result<Option<History>> {
+    pub fn history_by_key(&self, from: i64, span: Span<'_>, limits: HistoryLimits, max_scanned: usize) -> Result<Option<History>> {
         let Some(versions) = (if from > self.compacted { self.versions(from, span, limits.rows, max_scanned)? } else { None }) else {
             return Ok(None);
         };
@@ -98,7 +96,7 @@ impl Reader<'_> {
             last = revision.main;
             let row = self.view.get(Table::LOG, &log_key(revision))?;
             let row = row.ok_or_else(|| Error::State(format!("revision {}.{} is not in the log", revision.main, revision.sub)))?;
-            bytes += self.event(revision, &LogRow::decode(&row)?, limits.previous)?.map_or(0, |event| found.push(revision, event));
+            bytes += self.event(revision, &LogRow::decode(&row)?, limits.prev_kv)?.map_or(0, |event| found.push(revision, event));
         }
         Ok(Some(found))
     }

@@ -3,7 +3,7 @@
 use crate::auth::{AuthState, rows};
 use crate::lease::Lease;
 use crate::machine::ALARMS;
-use crate::pending::Pending;
+use crate::pending::PendingWrites;
 use crate::read::{COMPACTED, REVISION};
 use crate::record::{Record, Revision, lease_key};
 use crate::table::{Table, View};
@@ -33,7 +33,7 @@ impl Import {
     }
 
     /// Imports one row of etcd's `key` bucket. Rows must arrive in revision order.
-    pub fn row(&mut self, pending: &mut Pending<'_>, key: &[u8], kv: KeyValue) -> Result<()> {
+    pub fn row(&mut self, pending: &mut PendingWrites<'_>, key: &[u8], kv: KeyValue) -> Result<()> {
         let (revision, deleted) = split(key)?;
         if revision <= self.last {
             return Err(Error::State(format!(
@@ -59,28 +59,28 @@ impl Import {
     }
 
     /// Imports a lease with `remaining` seconds left. 0 means the full TTL.
-    pub fn lease(&self, pending: &mut Pending<'_>, id: i64, granted: i64, remaining: i64) {
-        let lease = Lease { id, granted: granted.max(1), remaining: remaining.max(0), grant: 0 };
+    pub fn lease(&self, pending: &mut PendingWrites<'_>, id: i64, granted: i64, remaining: i64) {
+        let lease = Lease { id, granted: granted.max(1), remaining: remaining.max(0), grant_index: 0 };
         pending.put(Table::LEASE, Bytes::copy_from_slice(&lease_key(id)), lease.encode());
     }
 
     /// Imports a user from etcd's `authUsers` bucket.
-    pub fn user(&self, pending: &mut Pending<'_>, user: &User) {
+    pub fn user(&self, pending: &mut PendingWrites<'_>, user: &User) {
         rows::put(pending, user);
     }
 
     /// Imports a role from etcd's `authRoles` bucket.
-    pub fn role(&self, pending: &mut Pending<'_>, role: &Role) {
+    pub fn role(&self, pending: &mut PendingWrites<'_>, role: &Role) {
         rows::put(pending, role);
     }
 
     /// Imports the auth state.
-    pub fn auth(&self, pending: &mut Pending<'_>, state: AuthState) {
+    pub fn auth(&self, pending: &mut PendingWrites<'_>, state: AuthState) {
         state.write(pending);
     }
 
     /// Finishes the import and returns the newest revision. `compacted` is the revision of the last compaction, or -1.
-    pub fn finish(self, pending: &mut Pending<'_>, compacted: i64) -> i64 {
+    pub fn finish(self, pending: &mut PendingWrites<'_>, compacted: i64) -> i64 {
         let revision = self.last.main.max(compacted).max(1);
         pending.set_counter(REVISION, revision);
         if compacted >= 0 {
@@ -91,7 +91,7 @@ impl Import {
 }
 
 /// Clears all alarms, since they refer to members that a restored cluster does not have.
-pub fn drop_alarms(pending: &mut Pending<'_>) {
+pub fn drop_alarms(pending: &mut PendingWrites<'_>) {
     pending.delete(Table::META, Bytes::from_static(ALARMS));
 }
 

@@ -1,6 +1,6 @@
 //! The replicated state of leases: the granted TTL, and the remaining TTL at the leader's last checkpoint. Expiry is up to the store.
 
-use crate::pending::Pending;
+use crate::pending::PendingWrites;
 use crate::read::{MAX_RESPONSE_BYTES, Reader, ResponseSize, header};
 use crate::record::{lease_key, read_i64};
 use crate::table::{Table, View};
@@ -22,15 +22,13 @@ pub struct Lease {
     /// Seconds remaining at the last checkpoint. 0 means the full TTL.
     pub remaining: i64,
     /// The index of the entry that granted it, which distinguishes it from earlier leases with the same id. 0 if it was imported.
-    // RENAME: grant_index
-    pub grant: u64,
+    pub grant_index: u64,
 }
 
 impl Lease {
     /// The remaining TTL in seconds that a new leader starts from.
     #[must_use]
-    // RENAME: remaining_ttl
-    pub fn left(&self) -> i64 {
+    pub fn remaining_ttl(&self) -> i64 {
         if self.remaining > 0 { self.remaining.min(self.granted) } else { self.granted }
     }
 
@@ -38,19 +36,20 @@ impl Lease {
         let mut row = BytesMut::with_capacity(24);
         row.put_i64(self.granted);
         row.put_i64(self.remaining);
-        row.put_u64(self.grant);
+        row.put_u64(self.grant_index);
         row.freeze()
     }
 
     fn decode(id: i64, row: &[u8]) -> Result<Self> {
         let remaining = read_i64(row.get(8..).unwrap_or_default(), "lease")?;
-        let grant = read_i64(row.get(16..).unwrap_or_default(), "lease")?.cast_unsigned();
-        Ok(Self { id, granted: read_i64(row, "lease")?, remaining, grant })
+        // A directory that 0.1.0 upgraded in place can hold rows that end here, since a lease's row is rewritten only when it changes.
+        let grant = row.get(16..).and_then(<[u8]>::first_chunk).map_or(0, |grant| u64::from_be_bytes(*grant));
+        Ok(Self { id, granted: read_i64(row, "lease")?, remaining, grant_index: grant })
     }
 
     /// Whether the lease was granted at this index. True if no index is given.
     fn matches_grant(&self, grant: Option<&u64>) -> bool {
-        grant.is_none_or(|grant| *grant == self.grant)
+        grant.is_none_or(|grant| *grant == self.grant_index)
     }
 }
 
@@ -99,7 +98,7 @@ impl Reader<'_> {
 
 /// Creates a lease in the log entry at `index`.
 pub(crate) fn grant(
-    pending: &mut Pending<'_>,
+    pending: &mut PendingWrites<'_>,
     revision: i64,
     index: u64,
     request: &LeaseGrantRequest,
@@ -114,13 +113,13 @@ pub(crate) fn grant(
     if pending.get(Table::LEASE, &key)?.is_some() {
         return Err(Error::LeaseExists);
     }
-    let lease = Lease { id: request.id, granted: request.ttl.max(1), remaining: 0, grant: index };
+    let lease = Lease { id: request.id, granted: request.ttl.max(1), remaining: 0, grant_index: index };
     pending.put(Table::LEASE, Bytes::copy_from_slice(&key), lease.encode());
     Ok((LeaseGrantResponse { header: header(revision), id: lease.id, ttl: lease.granted, error: String::new() }, lease))
 }
 
 /// Records remaining TTLs. Returns the updated leases: those that exist and match their index in `grants`, if one is given.
-pub(crate) fn checkpoint(pending: &mut Pending<'_>, checkpoints: &[LeaseCheckpoint], grants: &[u64]) -> Result<Vec<Lease>> {
+pub(crate) fn checkpoint(pending: &mut PendingWrites<'_>, checkpoints: &[LeaseCheckpoint], grants: &[u64]) -> Result<Vec<Lease>> {
     let mut changed = Vec::new();
     for (at, checkpoint) in checkpoints.iter().enumerate() {
         let key = lease_key(checkpoint.id);
@@ -151,5 +150,17 @@ impl Writer<'_, '_> {
         }
         self.pending.delete(Table::LEASE, Bytes::copy_from_slice(&lease_key(id)));
         Ok(LeaseRevokeResponse { header: header(self.revision()) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_without_a_grant_index_is_read() {
+        let lease = Lease { id: 7, granted: 60, remaining: 20, grant_index: 9 };
+        assert_eq!(Lease::decode(7, &lease.encode()).unwrap(), lease);
+        assert_eq!(Lease::decode(7, &lease.encode()[..16]).unwrap(), Lease { grant_index: 0, ..lease });
     }
 }

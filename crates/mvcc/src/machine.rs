@@ -1,8 +1,8 @@
 //! The state machine, which applies replicated commands in log order.
 
-use crate::auth::{self, Access, AuthState, RightsCache, TokenChange};
+use crate::auth::{self, Access, AuthState, PermissionCache, TokenChange};
 use crate::lease::{self, Lease};
-use crate::pending::Pending;
+use crate::pending::PendingWrites;
 use crate::read::{COMPACTED, REVISION, counter, header, newest};
 use crate::table::{Table, View};
 use crate::write::Writer;
@@ -30,13 +30,12 @@ pub struct Machine {
     alarms: Vec<AlarmMember>,
     quota: Option<u64>,
     auth: AuthState,
-    permissions: RightsCache,
+    permissions: PermissionCache,
 }
 
 /// The position of a command's entry in the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-// RENAME: LogPosition
-pub struct Place {
+pub struct LogPosition {
     /// The entry's term.
     pub term: u64,
     /// The entry's index.
@@ -47,8 +46,7 @@ pub struct Place {
 #[derive(Debug)]
 pub struct Applied {
     /// The result for the proposer.
-    // RENAME: result
-    pub answer: Result<Reply>,
+    pub result: Result<Reply>,
     /// Events for watchers, all at `revision`. `prev_kv` is omitted when very many keys change at once, and for blobs without
     /// [`PendingWrites::with_blob_prev_kv`]. It can then be read from history.
     pub events: Vec<Event>,
@@ -75,8 +73,7 @@ pub enum LeaseChange {
     /// The lease and its keys were deleted.
     Revoked(i64),
     /// The lease's remaining TTL was checkpointed.
-    // RENAME: Checkpointed
-    Marked(Lease),
+    Checkpointed(Lease),
 }
 
 impl Machine {
@@ -91,7 +88,7 @@ impl Machine {
             None => None,
         };
         let (revision, compacted) = (newest(view)?, counter(view, COMPACTED, -1)?);
-        Ok(Self { revision, compacted, alarms, quota, auth: AuthState::read(view)?, permissions: RightsCache::default() })
+        Ok(Self { revision, compacted, alarms, quota, auth: AuthState::read(view)?, permissions: PermissionCache::default() })
     }
 
     /// The newest revision.
@@ -127,7 +124,7 @@ impl Machine {
     /// Applies one command of the log entry at `position`. Its writes go to `pending`. A rejected command writes nothing.
     ///
     /// A result of [`Error::State`] means that the stored rows are corrupt, and the member must stop.
-    pub fn apply(&mut self, pending: &mut Pending<'_>, command: &Command, position: Place) -> Applied {
+    pub fn apply(&mut self, pending: &mut PendingWrites<'_>, command: &Command, position: LogPosition) -> Applied {
         let mut writer = Writer::new(pending, self.revision, self.compacted);
         let mut effects = Effects::default();
         let answer = match command.fence {
@@ -147,7 +144,7 @@ impl Machine {
             answer.map_err(|error| if error.is_local() { error } else { Error::State(format!("a command failed half way: {error}")) })
         };
         let answer = answer.and_then(|reply| too_large.map_or(Ok(reply), Err));
-        Applied { answer, events, revision, leases, tokens }
+        Applied { result: answer, events, revision, leases, tokens }
     }
 
     /// Checks the caller's permissions, and the CORRUPT and NOSPACE alarms.
@@ -161,7 +158,7 @@ impl Machine {
         if self.has_alarm(AlarmType::Nospace) && takes_space(op) { Err(Error::NoSpace) } else { Ok(()) }
     }
 
-    fn run(&mut self, writer: &mut Writer<'_, '_>, command: &Command, position: Place, effects: &mut Effects) -> Result<Reply> {
+    fn run(&mut self, writer: &mut Writer<'_, '_>, command: &Command, position: LogPosition, effects: &mut Effects) -> Result<Reply> {
         match &command.op {
             Some(Op::Put(put)) => charge_put_copy(writer.pending, position, put).and_then(|()| writer.put(put)).map(Reply::Put),
             Some(Op::DeleteRange(delete)) => writer.delete_range(delete).map(Reply::DeleteRange),
@@ -184,7 +181,7 @@ impl Machine {
             }
             Some(Op::LeaseCheckpoint(request)) => {
                 let checkpointed = lease::checkpoint(writer.pending, &request.checkpoints, &command.grants)?;
-                effects.leases.extend(checkpointed.into_iter().map(LeaseChange::Marked));
+                effects.leases.extend(checkpointed.into_iter().map(LeaseChange::Checkpointed));
                 Ok(Reply::LeaseCheckpoint(LeaseCheckpointResponse { header: header(self.revision) }))
             }
             Some(Op::Alarm(request)) => self.alarm(writer.pending, request).map(Reply::Alarm),
@@ -197,9 +194,9 @@ impl Machine {
 
     fn change_auth(
         &mut self,
-        pending: &mut Pending<'_>,
+        pending: &mut PendingWrites<'_>,
         command: &AuthCommand,
-        position: Place,
+        position: LogPosition,
         effects: &mut Effects,
     ) -> Result<AuthAnswer> {
         let token = auth::run(pending, &mut self.auth, command, position.index, &mut effects.tokens)?;
@@ -207,7 +204,7 @@ impl Machine {
     }
 
     /// Makes revisions before `revision` unreadable at once. [`PendingWrites::purge_compacted`] deletes their rows later.
-    fn compact(&mut self, pending: &mut Pending<'_>, revision: i64) -> Result<Reply> {
+    fn compact(&mut self, pending: &mut PendingWrites<'_>, revision: i64) -> Result<Reply> {
         if revision <= self.compacted {
             return Err(Error::Compacted);
         }
@@ -224,7 +221,7 @@ impl Machine {
         self.alarms.iter().any(|alarm| alarm.alarm() == kind)
     }
 
-    fn alarm(&mut self, pending: &mut Pending<'_>, request: &AlarmRequest) -> Result<AlarmResponse> {
+    fn alarm(&mut self, pending: &mut PendingWrites<'_>, request: &AlarmRequest) -> Result<AlarmResponse> {
         let wanted = AlarmMember { member_id: request.member_id, alarm: request.alarm };
         let matches_type = |alarm: &AlarmMember| request.alarm() == AlarmType::None || alarm.alarm == request.alarm;
         let affected = match request.action() {
@@ -249,13 +246,13 @@ impl Machine {
         Ok(AlarmResponse { header: header(self.revision), alarms: affected })
     }
 
-    fn store_alarms(&self, pending: &mut Pending<'_>) {
+    fn store_alarms(&self, pending: &mut PendingWrites<'_>) {
         let row = AlarmResponse { header: None, alarms: self.alarms.clone() }.encode_to_vec();
         pending.put(Table::META, Bytes::from_static(ALARMS), row.into());
     }
 
     /// Also clears NOSPACE alarms. A member that is still over its quota raises its alarm again at the next write.
-    fn set_quota(&mut self, pending: &mut Pending<'_>, request: SetQuota) -> QuotaAnswer {
+    fn set_quota(&mut self, pending: &mut PendingWrites<'_>, request: SetQuota) -> QuotaAnswer {
         self.quota = Some(request.bytes);
         pending.put(Table::META, Bytes::from_static(QUOTA), request.encode_to_vec().into());
         self.alarms.retain(|alarm| alarm.alarm() != AlarmType::Nospace);
@@ -266,7 +263,7 @@ impl Machine {
 
 /// Advances the newest revision `by` revisions and returns it. With `compacted`, also marks all earlier revisions as compacted, which
 /// forces clients that watched a state newer than the restored backup to list again.
-pub fn bump(pending: &mut Pending<'_>, by: i64, compacted: bool) -> Result<i64> {
+pub fn bump(pending: &mut PendingWrites<'_>, by: i64, compacted: bool) -> Result<i64> {
     let revision = newest(pending)?.saturating_add(by.max(0));
     pending.set_counter(REVISION, revision);
     if compacted {
@@ -299,12 +296,12 @@ fn has_put(txn: &TxnRequest) -> bool {
     })
 }
 
-fn charge_put_copy(pending: &mut Pending<'_>, position: Place, put: &PutRequest) -> Result<()> {
+fn charge_put_copy(pending: &mut PendingWrites<'_>, position: LogPosition, put: &PutRequest) -> Result<()> {
     if put.ignore_value { pending.charge_copy(position.index, &put.key) } else { Ok(()) }
 }
 
 /// Charges both branches, because this runs before the comparisons.
-fn charge_txn_copies(pending: &mut Pending<'_>, position: Place, txn: &TxnRequest) -> Result<()> {
+fn charge_txn_copies(pending: &mut PendingWrites<'_>, position: LogPosition, txn: &TxnRequest) -> Result<()> {
     txn.success.iter().chain(&txn.failure).try_for_each(|op| match &op.request {
         Some(Request::RequestPut(put)) => charge_put_copy(pending, position, put),
         Some(Request::RequestTxn(inner)) => charge_txn_copies(pending, position, inner),

@@ -1,6 +1,6 @@
 //! A write buffer over a view. Later reads see the buffered writes, and the store persists them atomically.
 
-use crate::count_cache::Counts;
+use crate::count_cache::CountCache;
 use crate::record::{Record, Revision, Value, log_key, old_key};
 use crate::table::{Cursor, Table, View};
 use crate::{Error, Result};
@@ -38,8 +38,7 @@ const SPILL_BATCH_BYTES: usize = 4 << 20;
 const MAX_COPIED_BYTES: usize = 256 << 20;
 /// Values of this size or more are blobs, stored in [`Table::VALUE`] instead of their record. A blob is written once and is not copied when
 /// its record is superseded. It costs an extra read, which would slow down ranges of small values. Members need not agree on the threshold.
-// RENAME: BLOB_THRESHOLD_BYTES
-pub const APART_BYTES: usize = 4 << 10;
+pub const BLOB_THRESHOLD_BYTES: usize = 4 << 10;
 
 /// An insert into a sorted vector may shift this many rows before the vector becomes a tree.
 const MAX_SHIFTED_ROWS: usize = 32;
@@ -141,8 +140,7 @@ impl Rows {
 }
 
 /// A view with buffered writes on top.
-// RENAME: PendingWrites
-pub struct Pending<'v> {
+pub struct PendingWrites<'v> {
     base: &'v dyn View,
     rows: [Rows; Table::ALL.len()],
     bytes: usize,
@@ -153,10 +151,10 @@ pub struct Pending<'v> {
     max_copied_bytes: usize,
     blob_threshold: usize,
     reads_blob_prev_kv: bool,
-    pub(crate) counts: Option<&'v Counts>,
+    pub(crate) counts: Option<&'v CountCache>,
 }
 
-impl<'v> Pending<'v> {
+impl<'v> PendingWrites<'v> {
     /// An empty buffer over `base`.
     #[must_use]
     pub fn new(base: &'v dyn View) -> Self {
@@ -168,7 +166,7 @@ impl<'v> Pending<'v> {
             max_superseded_bytes: MAX_SUPERSEDED_BYTES,
             copied: (0, 0),
             max_copied_bytes: MAX_COPIED_BYTES,
-            blob_threshold: APART_BYTES,
+            blob_threshold: BLOB_THRESHOLD_BYTES,
             reads_blob_prev_kv: true,
             counts: None,
         }
@@ -176,8 +174,7 @@ impl<'v> Pending<'v> {
 
     /// Limits the bytes of superseded records held in memory.
     #[must_use]
-    // RENAME: with_superseded_limit
-    pub fn holding(self, bytes: usize) -> Self {
+    pub fn with_superseded_limit(self, bytes: usize) -> Self {
         Self { max_superseded_bytes: bytes, ..self }
     }
 
@@ -189,22 +186,19 @@ impl<'v> Pending<'v> {
 
     /// Stores values of `bytes` or more as blobs.
     #[must_use]
-    // RENAME: with_blob_threshold
-    pub fn apart_from(self, bytes: usize) -> Self {
+    pub fn with_blob_threshold(self, bytes: usize) -> Self {
         Self { blob_threshold: bytes, ..self }
     }
 
     /// Whether to read a superseded blob just for an event's `prev_kv`. Without that, watchers can still get it from history.
     #[must_use]
-    // RENAME: with_blob_prev_kv
-    pub fn recalling(self, reads_blob_prev_kv: bool) -> Self {
+    pub fn with_blob_prev_kv(self, reads_blob_prev_kv: bool) -> Self {
         Self { reads_blob_prev_kv, ..self }
     }
 
     /// Lets ranges inside writes use and fill the count cache. The caller must then store everything written here.
     #[must_use]
-    // RENAME: with_count_cache
-    pub fn counting(self, counts: &'v Counts) -> Self {
+    pub fn with_count_cache(self, counts: &'v CountCache) -> Self {
         Self { counts: Some(counts), ..self }
     }
 
@@ -313,7 +307,7 @@ fn latest(base: &dyn View, key: &[u8]) -> Result<Bytes> {
     base.get(Table::CURRENT, key)?.ok_or_else(|| Error::State("a superseded record is missing".into()))
 }
 
-impl View for Pending<'_> {
+impl View for PendingWrites<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
         match self.rows.get(usize::from(table.0)).and_then(|rows| rows.get(key)) {
             Some(row) => Ok(row.value(self.base)?.map(Cow::into_owned)),
@@ -441,7 +435,7 @@ mod tests {
         ) {
             let (base, other) = (Even(Cell::new(0)), Even(Cell::new(0)));
             let [jumping, scanning] = [&base, &other].map(|base| {
-                let mut rows = Pending::new(base);
+                let mut rows = PendingWrites::new(base);
                 for (&key, &is_put) in &changes {
                     if is_put { rows.put(Table::OLD, vec![key].into(), "over".into()) } else { rows.delete(Table::OLD, vec![key].into()) }
                 }

@@ -52,7 +52,7 @@ impl Chunks {
         put_kv(&mut self.current, key, record, &record.read_value(view)?);
         self.bytes += self.current.len() - before;
         if self.bytes > MAX_RESPONSE_BYTES {
-            Err(Error::AnswerTooLarge { bytes: self.bytes, most: MAX_RESPONSE_BYTES })
+            Err(Error::ResponseTooLarge { bytes: self.bytes, max: MAX_RESPONSE_BYTES })
         } else {
             Ok(before == 0)
         }
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
     use crate::record::{Revision, Value};
     use crate::tests::{EmptyView, decode_range, delete, put, run};
-    use crate::{Machine, Pending};
+    use crate::{Machine, PendingWrites};
     use proptest::collection::vec;
     use proptest::prelude::*;
     use prost::Message;
@@ -101,8 +101,8 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     /// 100 keys with values of 8 KiB, and a request for all of them.
-    fn large_range() -> (Pending<'static>, RangeRequest) {
-        let (mut rows, mut machine) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap());
+    fn large_range() -> (PendingWrites<'static>, RangeRequest) {
+        let (mut rows, mut machine) = (PendingWrites::new(&EmptyView), Machine::load(&EmptyView).unwrap());
         (1..=100).for_each(|key| run(&mut machine, &mut rows, put(key, vec![key; 8 << 10])));
         (rows, RangeRequest { key: vec![1].into(), range_end: vec![101].into(), ..RangeRequest::default() })
     }
@@ -117,11 +117,11 @@ mod tests {
                 latest.store(bytes, Ordering::Relaxed);
                 bytes <= limit
             };
-            let response = Reader::open(&rows).unwrap().metered(Some(&budget)).range_encoded(&request);
+            let response = Reader::open(&rows).unwrap().with_budget(Some(&budget)).range_encoded(&request);
             (response.map(|(_, chunks)| chunks.iter().map(Bytes::len).sum::<usize>()), charged.load(Ordering::Relaxed))
         };
         let (refused, charged) = read_within(100 << 10);
-        assert!(refused == Err(Error::Abandoned) && charged < 200 << 10, "{charged} bytes were read");
+        assert!(refused == Err(Error::Canceled) && charged < 200 << 10, "{charged} bytes were read");
         let (bytes, charged) = read_within(usize::MAX);
         assert_eq!(bytes, Ok(charged));
     }
@@ -129,8 +129,8 @@ mod tests {
     #[test]
     fn page_is_canceled_when_the_budget_is_exhausted() {
         let (rows, request) = large_range();
-        let reader = Reader::open(&rows).unwrap().metered(Some(&|bytes| bytes <= 100 << 10));
-        assert_eq!(reader.page(&request, 200 << 10), Err(Error::Abandoned));
+        let reader = Reader::open(&rows).unwrap().with_budget(Some(&|bytes| bytes <= 100 << 10));
+        assert_eq!(reader.page(&request, 200 << 10), Err(Error::Canceled));
         assert!(reader.page(&request, 50 << 10).unwrap().more);
     }
 
@@ -193,7 +193,7 @@ mod tests {
             steps in vec((0..9_u8, prop::option::weighted(0.8, vec(any::<u8>(), 0..4))), 0..30),
             requests in vec(request(), 1..20),
         ) {
-            let mut rows = Pending::new(&EmptyView).apart_from(2);
+            let mut rows = PendingWrites::new(&EmptyView).with_blob_threshold(2);
             let mut machine = Machine::load(&EmptyView).unwrap();
             for (key, value) in steps {
                 run(&mut machine, &mut rows, value.map_or_else(|| delete(key), |value| put(key, value)));

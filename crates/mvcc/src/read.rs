@@ -1,7 +1,7 @@
 //! Range reads. The newest revision is one scan of the current records. An older revision merges that scan with the superseded records,
 //! or, if it is recent, with the changes in the log: see `recent_range`.
 
-use crate::count_cache::{AfterKey, Counts};
+use crate::count_cache::{AfterKey, CountCache};
 use crate::record::{Record, Revision, Value, log_key, old_key, old_prefix, old_upper_bound, read_i64, split_old_key};
 use crate::span::Span;
 use crate::table::{Table, View};
@@ -45,7 +45,7 @@ impl ResponseSize {
 
     fn grow(&mut self, bytes: usize) -> Result<()> {
         self.taken = self.taken.saturating_add(bytes);
-        if self.taken > self.max_bytes { Err(Error::AnswerTooLarge { bytes: self.taken, most: self.max_bytes }) } else { Ok(()) }
+        if self.taken > self.max_bytes { Err(Error::ResponseTooLarge { bytes: self.taken, max: self.max_bytes }) } else { Ok(()) }
     }
 }
 
@@ -63,14 +63,13 @@ pub struct Reader<'v> {
     pub(crate) is_writing: bool,
     /// Memory limit for sorting rows by revision, in bytes.
     pub(crate) sort_bytes: usize,
-    pub(crate) counts: Option<&'v Counts>,
+    pub(crate) counts: Option<&'v CountCache>,
     pub(crate) canceled: Option<&'v AtomicBool>,
-    pub(crate) budget: Option<&'v Meter>,
+    pub(crate) budget: Option<&'v ResponseBudget>,
 }
 
 /// Called with a response's total size as it grows. Returns whether memory is available for it.
-// RENAME: ResponseBudget
-pub type Meter = dyn Fn(usize) -> bool + Send + Sync;
+pub type ResponseBudget = dyn Fn(usize) -> bool + Send + Sync;
 
 pub(crate) fn counter(view: &dyn View, name: &[u8], unset: i64) -> Result<i64> {
     match view.get(Table::META, name)? {
@@ -102,31 +101,28 @@ impl<'v> Reader<'v> {
 
     /// Limits the memory used for sorting rows by revision.
     #[must_use]
-    // RENAME: with_sort_memory
-    pub fn holding(self, bytes: usize) -> Self {
+    pub fn with_sort_memory(self, bytes: usize) -> Self {
         Self { sort_bytes: bytes, ..self }
     }
 
     /// Aborts long scans with [`Error::Canceled`] once the flag is set.
     #[must_use]
-    // RENAME: with_cancel_flag
-    pub fn until(self, canceled: &'v AtomicBool) -> Self {
+    pub fn with_cancel_flag(self, canceled: &'v AtomicBool) -> Self {
         Self { canceled: Some(canceled), ..self }
     }
 
     /// Aborts a range, page or transaction with [`Error::Canceled`] once the budget has no memory for its response.
     #[must_use]
-    // RENAME: with_budget
-    pub fn metered(self, budget: Option<&'v Meter>) -> Self {
+    pub fn with_budget(self, budget: Option<&'v ResponseBudget>) -> Self {
         Self { budget, ..self }
     }
 
     pub(crate) fn charge_budget(&self, bytes: usize) -> Result<()> {
-        if self.budget.is_none_or(|budget| budget(bytes)) { Ok(()) } else { Err(Error::Abandoned) }
+        if self.budget.is_none_or(|budget| budget(bytes)) { Ok(()) } else { Err(Error::Canceled) }
     }
 
     pub(crate) fn check_canceled(&self) -> Result<()> {
-        if self.canceled.is_some_and(|canceled| canceled.load(atomic::Ordering::Relaxed)) { Err(Error::Abandoned) } else { Ok(()) }
+        if self.canceled.is_some_and(|canceled| canceled.load(atomic::Ordering::Relaxed)) { Err(Error::Canceled) } else { Ok(()) }
     }
 
     /// The newest revision.

@@ -75,7 +75,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::tests::{EmptyView, delete, put, run};
-    use crate::{Machine, Pending};
+    use crate::{Machine, PendingWrites};
     use proptest::collection::vec;
     use proptest::prelude::*;
     use tricorn_proto::etcdserverpb::{CompactionRequest, RangeRequest};
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn larger_range_reads_further_back_in_the_log() {
-        let (mut rows, mut machine) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap());
+        let (mut rows, mut machine) = (PendingWrites::new(&EmptyView), Machine::load(&EmptyView).unwrap());
         (1..=100).chain([200; 600]).for_each(|key| run(&mut machine, &mut rows, put(key, Vec::new())));
         let reader = Reader::open(&rows).unwrap();
         let uses_log = |end: u8, back: i64| reader.changed_since(Span::Until(&[1], &[end]), reader.revision - back).unwrap().is_some();
@@ -96,7 +96,7 @@ mod tests {
     proptest! {
         #[test]
         fn log_and_history_give_the_same_past_range(steps in vec((1..9_u8, 0..8_u8), 1..60), limit in 0..4_i64) {
-            let (mut rows, mut machine) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap());
+            let (mut rows, mut machine) = (PendingWrites::new(&EmptyView), Machine::load(&EmptyView).unwrap());
             for (key, what) in steps {
                 let revision = machine.revision() - i64::from(key);
                 let op = match what {
@@ -105,10 +105,10 @@ mod tests {
                     _ => put(key, vec![what]),
                 };
                 run(&mut machine, &mut rows, op);
-                rows.sweep(2).unwrap();
+                rows.purge_compacted(2).unwrap();
             }
             let revisions = machine.compacted().max(1)..machine.revision();
-            let ask = |rows: &Pending<'_>| {
+            let ask = |rows: &PendingWrites<'_>| {
                 let range = |revision| RangeRequest { key: vec![2].into(), range_end: vec![8].into(), revision, limit, ..RangeRequest::default() };
                 let answers = revisions.clone().map(|revision| Reader::open(rows).unwrap().range(&range(revision)).unwrap());
                 Vec::from_iter(answers.map(|answer| (answer.kvs, answer.count)))

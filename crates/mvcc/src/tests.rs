@@ -1,7 +1,7 @@
 //! Helpers for unit tests: an empty view, and commands on one-byte keys.
 #![allow(clippy::unwrap_used)]
 
-use crate::{Cursor, Machine, Pending, Place, Reader, Result, Table, View};
+use crate::{Cursor, LogPosition, Machine, PendingWrites, Reader, Result, Table, View};
 use bytes::Bytes;
 use prost::Message;
 use tricorn_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse};
@@ -31,9 +31,9 @@ impl Cursor for EmptyView {
     }
 }
 
-pub(crate) fn run(machine: &mut Machine, rows: &mut Pending<'_>, op: Op) {
+pub(crate) fn run(machine: &mut Machine, rows: &mut PendingWrites<'_>, op: Op) {
     let command = Command { op: Some(op), ..Command::default() };
-    machine.apply(rows, &command, Place { term: 1, index: 1 }).answer.unwrap();
+    machine.apply(rows, &command, LogPosition { term: 1, index: 1 }).result.unwrap();
 }
 
 pub(crate) fn put(key: u8, value: Vec<u8>) -> Op {

@@ -137,7 +137,7 @@ impl Writer<'_, '_> {
         let (counts, is_writing) = (self.pending.counts, self.revision() > self.begin);
         let reader = Reader { counts, is_writing, ..Reader::new(&*self.pending, self.revision(), self.compacted) };
         match reader.range_within(request, &mut self.response_size) {
-            Err(error @ Error::AnswerTooLarge { .. }) => {
+            Err(error @ Error::ResponseTooLarge { .. }) => {
                 self.too_large = Some(error);
                 Ok(RangeResponse::default())
             }

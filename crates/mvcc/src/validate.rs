@@ -32,8 +32,7 @@ impl Default for Limits {
 impl Limits {
     /// The limit on a transaction's operations and comparisons, including those of nested transactions.
     #[must_use]
-    // RENAME: total_txn_ops
-    pub fn all_ops(self) -> usize {
+    pub fn total_txn_ops(self) -> usize {
         self.txn_ops.saturating_mul(TOTAL_OPS_FACTOR)
     }
 }

@@ -1,6 +1,6 @@
 //! Puts and deletes of one transaction. They share a main revision, and each gets its own sub-revision.
 
-use crate::pending::Pending;
+use crate::pending::PendingWrites;
 use crate::read::{Reader, ResponseSize, header};
 use crate::record::{LogRow, Record, Revision, attached_key, lease_key, log_key, old_key, shared_key_value};
 use crate::span::Span;
@@ -22,7 +22,7 @@ type Keyed = (Bytes, Bytes);
 
 /// Applies one transaction's changes to the write buffer.
 pub(crate) struct Writer<'p, 'v> {
-    pub pending: &'p mut Pending<'v>,
+    pub pending: &'p mut PendingWrites<'v>,
     /// The revision before this transaction.
     pub begin: i64,
     pub compacted: i64,
@@ -36,7 +36,7 @@ pub(crate) struct Writer<'p, 'v> {
 }
 
 impl<'p, 'v> Writer<'p, 'v> {
-    pub fn new(pending: &'p mut Pending<'v>, begin: i64, compacted: i64) -> Self {
+    pub fn new(pending: &'p mut PendingWrites<'v>, begin: i64, compacted: i64) -> Self {
         Self {
             pending,
             begin,

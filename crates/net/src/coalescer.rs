@@ -105,8 +105,7 @@ impl<S: AsyncWrite + Unpin> Flusher<S> {
     }
 
     /// Returns a closure with which the serving task can query the underlying stream.
-    // RENAME: stream_probe
-    pub fn asking(&self, question: fn(&S) -> bool) -> impl Fn() -> bool + use<S> {
+    pub fn stream_probe(&self, question: fn(&S) -> bool) -> impl Fn() -> bool + use<S> {
         let pipe = self.0.clone();
         move || question(&lock(&pipe).stream)
     }
@@ -114,8 +113,7 @@ impl<S: AsyncWrite + Unpin> Flusher<S> {
     /// Completes when the connection has accepted no output for `timeout`. The serving task must poll it.
     ///
     /// HTTP/2's pings are not enough: it sends GOAWAY to an unresponsive client, and waits forever for that write.
-    // RENAME: write_stalled
-    pub fn stuck(&self, timeout: Duration) -> impl Future<Output = ()> + use<S> {
+    pub fn write_stalled(&self, timeout: Duration) -> impl Future<Output = ()> + use<S> {
         let pipe = self.0.clone();
         async move {
             loop {
@@ -312,7 +310,7 @@ mod tests {
         for size in [5_000, 2 * LARGE_BYTES] {
             let (near, mut far) = tokio::io::duplex(1000);
             let (mut coalesced, flusher) = coalesce_writes(near);
-            let (stuck, started) = (flusher.stuck(TIMEOUT), Instant::now());
+            let (stuck, started) = (flusher.write_stalled(TIMEOUT), Instant::now());
             let quiet_then_busy = async {
                 tokio::time::sleep(TIMEOUT * 3).await;
                 coalesced.write_all(&vec![7; size]).await.unwrap();

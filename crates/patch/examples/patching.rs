@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 use std::time::Instant;
-use tricorn_patch::{Writer, apply, reset_fields, strategic_merge, track_update};
+use tricorn_patch::{WriteContext, apply, reset_fields, strategic_merge, track_update};
 
 fn time(what: &str, n: u32, mut f: impl FnMut()) {
     f();
@@ -31,7 +31,7 @@ fn main() {
             "tolerations": [{"key": "a", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300}]}, "status": {"phase": "Pending", "qosClass": "Burstable"}});
     let main = reset_fields("pods", "", true);
     let status = reset_fields("pods", "status", true);
-    let w = Writer {
+    let w = WriteContext {
         manager: "kube-controller-manager",
         api_version: "v1",
         time: "2026-01-01T00:00:00Z",
@@ -39,7 +39,7 @@ fn main() {
         builtin: true,
         reset: &main,
     };
-    let ws = Writer { manager: "kubelet", subresource: "status", reset: &status, time: "2026-01-01T00:00:05Z", ..w };
+    let ws = WriteContext { manager: "kubelet", subresource: "status", reset: &status, time: "2026-01-01T00:00:05Z", ..w };
     let mut live = pod.clone();
     track_update(node, None, &mut live, &w);
     let running = |o: &mut Value| {
@@ -80,7 +80,7 @@ fn main() {
         track_update(node, Some(&second), &mut o, &ws);
     });
     let config = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "n", "labels": {"x": "y"}}, "spec": {"containers": [container("a")]}});
-    let wa = Writer { manager: "me", ..w };
+    let wa = WriteContext { manager: "me", ..w };
     let done = apply(node, Some(&second), &config, &wa, true).unwrap();
     time("apply create", 5000, || {
         std::hint::black_box(apply(node, None, &config, &wa, true).unwrap());

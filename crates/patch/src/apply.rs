@@ -5,20 +5,20 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 use tricorn_meta::json::equal;
 use tricorn_meta::{GroupVersionKind, Reason, Status};
-use tricorn_schema::Node;
+use tricorn_schema::SchemaNode;
 use tricorn_schema::kinds::MAX_ANNOTATIONS_BYTES;
 
 use crate::compare::{Comparison, compare, never_owned};
 use crate::conflict::{Conflicts, ManagerConflict};
 use crate::fieldpath::FieldSet;
-use crate::managed_fields::{self, Entry, Writer};
+use crate::managed_fields::{self, Entry, WriteContext};
 use crate::merge::merge;
 use crate::prune::{EmptyContainer, prune};
 use crate::reconcile::reconcile;
 use crate::track::owned_on_create;
 use crate::typed::{Type, to_set};
 use crate::validate::validate;
-use crate::versions::{OwnershipChange, OwnershipChanges, Versioned};
+use crate::versions::{OwnershipChange, OwnershipChanges, VersionedSchema};
 
 /// The annotation in which client-side apply stores the last applied configuration.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
@@ -34,10 +34,10 @@ const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 ///
 /// Without `force`, changing a field that another manager owns is a conflict (409).
 pub fn apply<'a>(
-    kind: impl Into<Versioned<'a>>,
+    kind: impl Into<VersionedSchema<'a>>,
     live: Option<&Value>,
     applied: &Value,
-    writer: &Writer<'_>,
+    writer: &WriteContext<'_>,
     force: bool,
 ) -> Result<Value, Status> {
     let kind = kind.into();
@@ -95,7 +95,7 @@ pub fn apply<'a>(
 }
 
 /// The managed fields of the live object.
-fn live_entries(kind: Versioned<'_>, live: Option<&Value>, writer: &Writer<'_>) -> Result<Vec<Entry>, Status> {
+fn live_entries(kind: VersionedSchema<'_>, live: Option<&Value>, writer: &WriteContext<'_>) -> Result<Vec<Entry>, Status> {
     let managed = live.and_then(|l| l.get("metadata")?.get("managedFields"));
     // Only the schema of a custom resource can change.
     let Some(Value::Array(entries)) = managed.filter(|_| !writer.builtin) else { return managed_fields::decode(managed) };
@@ -105,7 +105,7 @@ fn live_entries(kind: Versioned<'_>, live: Option<&Value>, writer: &Writer<'_>) 
 }
 
 /// Records `set` as the manager's applied fields. Returns the previous set and its API version.
-fn replace_applied_set(entries: &mut Vec<Entry>, set: &FieldSet, writer: &Writer<'_>) -> Option<(FieldSet, String)> {
+fn replace_applied_set(entries: &mut Vec<Entry>, set: &FieldSet, writer: &WriteContext<'_>) -> Option<(FieldSet, String)> {
     match entries.iter_mut().find(|e| e.belongs_to(writer, true)) {
         Some(own) => {
             let api_version = std::mem::replace(&mut own.api_version, writer.api_version.to_owned());
@@ -118,13 +118,13 @@ fn replace_applied_set(entries: &mut Vec<Entry>, set: &FieldSet, writer: &Writer
     }
 }
 
-fn owned_changes(of: Type<'_>, old: &Value, new: &Value, writer: &Writer<'_>) -> Comparison {
+fn owned_changes(of: Type<'_>, old: &Value, new: &Value, writer: &WriteContext<'_>) -> Comparison {
     let mut changes = compare(of, old, new);
     changes.ignore(writer);
     changes
 }
 
-fn new_entry(manager: &str, applied: bool, writer: &Writer<'_>, time: Option<String>, fields: FieldSet) -> Entry {
+fn new_entry(manager: &str, applied: bool, writer: &WriteContext<'_>, time: Option<String>, fields: FieldSet) -> Entry {
     Entry {
         manager: manager.to_owned(),
         applied,
@@ -136,7 +136,7 @@ fn new_entry(manager: &str, applied: bool, writer: &Writer<'_>, time: Option<Str
 }
 
 /// Rejects a configuration with the wrong version, with managed fields, or with type errors.
-fn validate_configuration(node: Node<'_>, applied: &Value, writer: &Writer<'_>) -> Result<(), Status> {
+fn validate_configuration(node: SchemaNode<'_>, applied: &Value, writer: &WriteContext<'_>) -> Result<(), Status> {
     let gvk = GroupVersionKind::of(applied);
     if gvk.api_version() != writer.api_version {
         let message = format!(
@@ -182,10 +182,10 @@ fn without_managed_fields(live: &Value, applied: &Value) -> Value {
 
 /// Fails on conflicts unless `force` is set, then takes the changed and removed fields from all other managers.
 fn resolve_conflicts(
-    node: Node<'_>,
+    node: SchemaNode<'_>,
     entries: &mut [Entry],
     changes_by_version: &mut OwnershipChanges<'_>,
-    writer: &Writer<'_>,
+    writer: &WriteContext<'_>,
     force: bool,
     live: Option<&Value>,
 ) -> Result<(), Status> {
@@ -207,7 +207,7 @@ fn check_conflicts(
     entries: &[Entry],
     changes_by_version: &mut OwnershipChanges<'_>,
     allowed: &FieldSet,
-    writer: &Writer<'_>,
+    writer: &WriteContext<'_>,
 ) -> Result<(), Status> {
     let mut conflicting = Vec::new();
     for owner in entries.iter().filter(|e| !e.belongs_to(writer, true)) {
@@ -222,7 +222,7 @@ fn check_conflicts(
 }
 
 /// The fields that client-side apply set and that are unchanged since. kubectl can take them over without conflicts.
-fn applied_by_client(node: Node<'_>, live: &Value, writer: &Writer<'_>) -> Option<FieldSet> {
+fn applied_by_client(node: SchemaNode<'_>, live: &Value, writer: &WriteContext<'_>) -> Option<FieldSet> {
     let annotation = live.get("metadata")?.get("annotations")?.get(LAST_APPLIED)?.as_str()?;
     let last = tricorn_meta::json::parse(annotation.as_bytes()).ok()?;
     if last.get("apiVersion").and_then(Value::as_str) != Some(writer.api_version) {
@@ -242,7 +242,7 @@ fn applied_by_client(node: Node<'_>, live: &Value, writer: &Writer<'_>) -> Optio
 
 /// Strips fields that are never owned from the manager's entry, and updates its time if `has_written`. A change of ownership alone does not
 /// update the time.
-fn finalize_entries(entries: &mut Vec<Entry>, has_written: bool, writer: &Writer<'_>) {
+fn finalize_entries(entries: &mut Vec<Entry>, has_written: bool, writer: &WriteContext<'_>) {
     if let Some(own) = entries.iter_mut().find(|e| e.belongs_to(writer, true)) {
         own.fields.subtract(&never_owned());
         if has_written {

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use tricorn_meta::json::equal;
 
 use crate::fieldpath::{FieldSet, field};
-use crate::managed_fields::Writer;
+use crate::managed_fields::WriteContext;
 use crate::typed::{MergeShape, Type, list_elements};
 
 /// The paths that differ between two objects.
@@ -34,7 +34,7 @@ impl Comparison {
     }
 
     /// Drops the paths that this write never owns.
-    pub(crate) fn ignore(&mut self, writer: &Writer<'_>) {
+    pub(crate) fn ignore(&mut self, writer: &WriteContext<'_>) {
         [&mut self.added, &mut self.modified, &mut self.removed].into_iter().for_each(|set| writer.remove_unowned(set));
     }
 

@@ -1,7 +1,7 @@
 //! JSON patch (RFC 6902) and JSON merge patch (RFC 7396), which need no schema.
 
 use serde_json::{Map, Value};
-use tricorn_meta::json::{MAX_DEPTH, nests_deeper};
+use tricorn_meta::json::{MAX_DEPTH, exceeds_depth};
 use tricorn_meta::{Reason, Status};
 
 /// The maximum number of operations in one JSON patch. A longer one is rejected with 413.
@@ -137,7 +137,7 @@ fn find<'v>(document: &'v mut Value, path: &str) -> Result<&'v Value, String> {
 /// Rejects a value that would nest too deeply at `path`. Otherwise a series of operations could build an object that overflows the stack.
 fn check_depth(path: &str, value: &Value) -> Result<(), String> {
     let left = MAX_DEPTH.saturating_sub(path.matches('/').count());
-    if nests_deeper(value, left) { Err(format!("{path:?} would nest deeper than {MAX_DEPTH} levels")) } else { Ok(()) }
+    if exceeds_depth(value, left) { Err(format!("{path:?} would nest deeper than {MAX_DEPTH} levels")) } else { Ok(()) }
 }
 
 fn add(document: &mut Value, path: &str, value: Value, usage: &mut Usage) -> Result<(), String> {

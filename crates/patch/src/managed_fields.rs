@@ -17,8 +17,7 @@ const ANCIENT_CHANGES: &str = "ancient-changes";
 
 /// Describes a write for field management: its manager, API version, time and subresource.
 #[derive(Clone, Copy, Debug)]
-// RENAME: WriteContext
-pub struct Writer<'a> {
+pub struct WriteContext<'a> {
     /// The field manager's name; an empty one is recorded as `unknown`.
     pub manager: &'a str,
     /// Version of the object as written, such as `apps/v1`.
@@ -34,7 +33,7 @@ pub struct Writer<'a> {
     pub reset: &'a FieldSet,
 }
 
-impl Writer<'_> {
+impl WriteContext<'_> {
     pub(crate) fn name(&self) -> &str {
         if self.manager.is_empty() { "unknown" } else { self.manager }
     }
@@ -63,7 +62,7 @@ pub(crate) struct Entry {
 
 impl Entry {
     /// Whether this is the writer's entry. An Apply entry matches across API versions, an Update entry only in the same version.
-    pub(crate) fn belongs_to(&self, writer: &Writer<'_>, applied: bool) -> bool {
+    pub(crate) fn belongs_to(&self, writer: &WriteContext<'_>, applied: bool) -> bool {
         self.applied == applied
             && self.manager == writer.name()
             && self.subresource == writer.subresource

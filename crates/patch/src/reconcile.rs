@@ -3,13 +3,13 @@
 use serde_json::{Map, Value};
 use tricorn_meta::json::text;
 
-use crate::managed_fields::Writer;
+use crate::managed_fields::WriteContext;
 use crate::typed::Type;
-use crate::versions::Versioned;
+use crate::versions::VersionedSchema;
 
 /// If a list or map has become atomic, the owners of its items become owners of the whole value. Each entry uses the schema of its own
 /// version.
-pub(crate) fn reconcile(kind: Versioned<'_>, entries: &mut [Value], writer: &Writer<'_>) {
+pub(crate) fn reconcile(kind: VersionedSchema<'_>, entries: &mut [Value], writer: &WriteContext<'_>) {
     // The schema of a built-in kind never changes.
     if writer.builtin {
         return;

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 use serde_json::{Map, Value};
 use tricorn_meta::Status;
-use tricorn_schema::Node;
+use tricorn_schema::SchemaNode;
 
 use crate::json::remove_nulled;
 use list::merge_list;
@@ -21,7 +21,7 @@ pub(crate) const SET_ORDER: &str = "$setElementOrder/";
 ///
 /// Supports the directives `$patch: replace|delete`, `$retainKeys`, `$deleteFromPrimitiveList/LIST` and `$setElementOrder/LIST`. An invalid
 /// patch is a 400 and can leave `target` partly modified, so patch a copy.
-pub fn strategic_merge(node: Node<'_>, target: &mut Value, patch: &Value) -> Result<(), Status> {
+pub fn strategic_merge(node: SchemaNode<'_>, target: &mut Value, patch: &Value) -> Result<(), Status> {
     let patch = patch.as_object().ok_or_else(|| Status::bad_request("error decoding patch: a strategic merge patch must be an object"))?;
     if !target.is_object() {
         *target = Value::Object(Map::new());
@@ -33,20 +33,20 @@ pub fn strategic_merge(node: Node<'_>, target: &mut Value, patch: &Value) -> Res
 /// The patch strategy of one field.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct MergeRules<'a> {
-    pub(crate) node: Option<Node<'a>>,
+    pub(crate) node: Option<SchemaNode<'a>>,
     pub(crate) merge_key: Option<&'a str>,
     pub(crate) merge: bool,
     pub(crate) replace: bool,
 }
 
-pub(crate) fn merge_rules<'a>(node: Option<Node<'a>>, name: &str) -> MergeRules<'a> {
-    let Some(field) = node.and_then(|n| n.field(name).or_else(|| n.additional())) else { return MergeRules::default() };
+pub(crate) fn merge_rules<'a>(node: Option<SchemaNode<'a>>, name: &str) -> MergeRules<'a> {
+    let Some(field) = node.and_then(|n| n.field(name).or_else(|| n.additional_properties())) else { return MergeRules::default() };
     let strategies = field.patch_strategies();
     MergeRules { node: Some(field), merge_key: field.patch_merge_key(), merge: strategies.merge, replace: strategies.replace }
 }
 
 /// Merges one object.
-pub(crate) fn merge_map(node: Option<Node<'_>>, target: &mut Map<String, Value>, patch: &Map<String, Value>) -> Result<(), String> {
+pub(crate) fn merge_map(node: Option<SchemaNode<'_>>, target: &mut Map<String, Value>, patch: &Map<String, Value>) -> Result<(), String> {
     match patch.get(PATCH) {
         None => {}
         Some(Value::String(directive)) => match directive.as_str() {

@@ -4,21 +4,21 @@ use std::borrow::Cow;
 
 use serde_json::Value;
 use tricorn_meta::json::{equal, text};
-use tricorn_schema::{Node, zero_object};
+use tricorn_schema::{SchemaNode, zero_object};
 
 use crate::compare::{Comparison, compare};
 use crate::fieldpath::{FieldSet, subtract_encoded, union_encoded};
-use crate::managed_fields::{self, Writer};
+use crate::managed_fields::{self, WriteContext};
 use crate::reconcile::reconcile;
 use crate::typed::Type;
-use crate::versions::{OwnershipChange, OwnershipChanges, Versioned};
+use crate::versions::{OwnershipChange, OwnershipChanges, VersionedSchema};
 
 /// Updates `new.metadata.managedFields` for a write. `old` is the stored object (`None` on create), and `new` is the object after
 /// defaulting and before admission. Both are in the writer's version.
 ///
 /// A write that changes no owned field leaves the entries and their times unchanged, except that entries of versions that are no longer
 /// served are dropped.
-pub fn track_update<'a>(kind: impl Into<Versioned<'a>>, old: Option<&Value>, new: &mut Value, writer: &Writer<'_>) {
+pub fn track_update<'a>(kind: impl Into<VersionedSchema<'a>>, old: Option<&Value>, new: &mut Value, writer: &WriteContext<'_>) {
     let kind = kind.into();
     let Some(mut entries) = starting_entries(old, new, writer) else {
         managed_fields::store(new, Vec::new());
@@ -44,7 +44,7 @@ pub fn track_update<'a>(kind: impl Into<Versioned<'a>>, old: Option<&Value>, new
 
 /// The entries to start from: those in the request, if they are valid and this write may set them, otherwise the stored ones. `None` if the
 /// client asks to clear them.
-fn starting_entries(old: Option<&Value>, new: &mut Value, writer: &Writer<'_>) -> Option<Vec<Value>> {
+fn starting_entries(old: Option<&Value>, new: &mut Value, writer: &WriteContext<'_>) -> Option<Vec<Value>> {
     let stored = || old.and_then(|o| o.get("metadata")?.get("managedFields")).and_then(Value::as_array);
     let sent = new.get_mut("metadata").and_then(Value::as_object_mut).and_then(|m| m.shift_remove("managedFields"));
     let Some(Value::Array(sent)) = sent else { return Some(stored().cloned().unwrap_or_default()) };
@@ -65,13 +65,13 @@ fn starting_entries(old: Option<&Value>, new: &mut Value, writer: &Writer<'_>) -
 }
 
 /// Converts a comparison to an ownership change, without the fields that are never owned.
-fn ownership_change(mut changes: Comparison, writer: &Writer<'_>) -> OwnershipChange {
+fn ownership_change(mut changes: Comparison, writer: &WriteContext<'_>) -> OwnershipChange {
     changes.ignore(writer);
     changes.into()
 }
 
 /// Takes the changed fields from all managers and assigns them to the writer.
-fn move_fields(entries: &mut Vec<Value>, changes_by_version: &mut OwnershipChanges<'_>, writer: &Writer<'_>) {
+fn move_fields(entries: &mut Vec<Value>, changes_by_version: &mut OwnershipChanges<'_>, writer: &WriteContext<'_>) {
     entries.retain_mut(|entry| {
         let Some(moved) = changes_by_version.for_version(text(entry, "apiVersion")) else { return false };
         let Some(fields) = entry.get_mut("fieldsV1").and_then(Value::as_object_mut) else { return false };
@@ -89,7 +89,7 @@ fn move_fields(entries: &mut Vec<Value>, changes_by_version: &mut OwnershipChang
     managed_fields::sort(entries);
 }
 
-fn assign_to_manager(entries: &mut Vec<Value>, changed: &FieldSet, writer: &Writer<'_>) {
+fn assign_to_manager(entries: &mut Vec<Value>, changed: &FieldSet, writer: &WriteContext<'_>) {
     let own = entries.iter_mut().find(|e| {
         text(e, "operation") == "Update"
             && text(e, "manager") == writer.name()
@@ -118,6 +118,6 @@ fn assign_to_manager(entries: &mut Vec<Value>, changed: &FieldSet, writer: &Writ
 }
 
 /// The fields that a manager would own after creating `object`.
-pub(crate) fn owned_on_create(node: Node<'_>, object: &Value, writer: &Writer<'_>) -> FieldSet {
+pub(crate) fn owned_on_create(node: SchemaNode<'_>, object: &Value, writer: &WriteContext<'_>) -> FieldSet {
     ownership_change(compare(Type::Known(node), &zero_object(node), object), writer).changed
 }

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
-use tricorn_schema::{Kind, ListType, MapType, Node, Written};
+use tricorn_schema::{ListType, MapType, Presence, SchemaNode, ValueType};
 
 use crate::fieldpath::{FieldSet, field, key_element, value};
 
@@ -11,7 +11,7 @@ use crate::fieldpath::{FieldSet, field, key_element, value};
 #[derive(Clone, Copy)]
 pub(crate) enum Type<'a> {
     /// The type from the schema.
-    Known(Node<'a>),
+    Known(SchemaNode<'a>),
     /// No schema (preserved unknown fields): objects merge by key and lists are atomic.
     Deduced,
 }
@@ -34,11 +34,11 @@ impl<'a> Type<'a> {
         match (self, value) {
             (Type::Deduced, Value::Object(_)) => MergeShape::Map,
             (Type::Known(node), Value::Object(_)) => match node.kind() {
-                Kind::Any if node.preserve_unknown() => MergeShape::Map,
-                Kind::Object if node.map_type() == MapType::Granular => MergeShape::Map,
+                ValueType::Any if node.preserve_unknown() => MergeShape::Map,
+                ValueType::Object if node.map_type() == MapType::Granular => MergeShape::Map,
                 _ => MergeShape::Leaf,
             },
-            (Type::Known(node), Value::Array(_)) if node.kind() == Kind::Array => match node.list_type() {
+            (Type::Known(node), Value::Array(_)) if node.kind() == ValueType::Array => match node.list_type() {
                 ListType::Atomic => MergeShape::Leaf,
                 ListType::Set => MergeShape::Set,
                 ListType::Map(keys) => MergeShape::Keyed(keys, self.element()),
@@ -52,7 +52,7 @@ impl<'a> Type<'a> {
         let Type::Known(node) = self else { return (Type::Deduced, false) };
         match node.field(name) {
             Some(field) => (Type::Known(field), true),
-            None => (node.additional().map_or(Type::Deduced, Type::Known), false),
+            None => (node.additional_properties().map_or(Type::Deduced, Type::Known), false),
         }
     }
 
@@ -65,8 +65,8 @@ impl<'a> Type<'a> {
     pub(crate) fn is_atomic(self) -> bool {
         let Type::Known(node) = self else { return false };
         match node.kind() {
-            Kind::Object => node.map_type() == MapType::Atomic,
-            Kind::Array => node.list_type() == ListType::Atomic,
+            ValueType::Object => node.map_type() == MapType::Atomic,
+            ValueType::Array => node.list_type() == ListType::Atomic,
             _ => false,
         }
     }
@@ -109,9 +109,9 @@ fn key_default<'a>(of: Type<'a>, key: &str) -> Option<&'a Value> {
     static ZERO: LazyLock<Value> = LazyLock::new(|| 0.into());
     let Type::Known(node) = of else { return None };
     let field = node.field(key)?;
-    field.default_value().or_else(|| match (field.written(), field.kind()) {
-        (Written::Always, Kind::String) => Some(&EMPTY_STRING),
-        (Written::Always, Kind::Integer) => Some(&ZERO),
+    field.default_value().or_else(|| match (field.presence(), field.kind()) {
+        (Presence::Always, ValueType::String) => Some(&EMPTY_STRING),
+        (Presence::Always, ValueType::Integer) => Some(&ZERO),
         _ => None,
     })
 }

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use serde_json::Value;
-use tricorn_schema::{Kind, Node};
+use tricorn_schema::{SchemaNode, ValueType};
 
 use crate::conflict::MAX_REPORT_BYTES;
 use crate::fieldpath::display;
@@ -55,9 +55,9 @@ impl TypeChecker {
         match value {
             Value::Object(object) => {
                 for (name, value) in object {
-                    let declared = node.kind() != Kind::Object
+                    let declared = node.kind() != ValueType::Object
                         || node.field(name).is_some()
-                        || node.additional().is_some()
+                        || node.additional_properties().is_some()
                         || allows_unknown_fields(node);
                     self.check_child(&[".", name], declared.then(|| of.field(name).0), value);
                 }
@@ -91,19 +91,19 @@ impl TypeChecker {
 }
 
 /// Whether undeclared fields are allowed: the schema preserves them, or declares no properties.
-fn allows_unknown_fields(node: Node<'_>) -> bool {
+fn allows_unknown_fields(node: SchemaNode<'_>) -> bool {
     node.preserve_unknown() || !node.has_fields()
 }
 
-fn type_error(node: Node<'_>, value: &Value) -> Option<String> {
+fn type_error(node: SchemaNode<'_>, value: &Value) -> Option<String> {
     let fits = match (node.kind(), value) {
-        (_, Value::Null) | (Kind::Any, _) => true,
-        (Kind::Object, v) => v.is_object(),
-        (Kind::Array, v) => v.is_array(),
-        (Kind::String, v) => v.is_string(),
-        (Kind::Boolean, v) => v.is_boolean(),
-        (Kind::Integer | Kind::Number, v) => v.is_number(),
-        (Kind::IntOrString | Kind::Quantity, v) => v.is_string() || v.is_number(),
+        (_, Value::Null) | (ValueType::Any, _) => true,
+        (ValueType::Object, v) => v.is_object(),
+        (ValueType::Array, v) => v.is_array(),
+        (ValueType::String, v) => v.is_string(),
+        (ValueType::Boolean, v) => v.is_boolean(),
+        (ValueType::Integer | ValueType::Number, v) => v.is_number(),
+        (ValueType::IntOrString | ValueType::Quantity, v) => v.is_string() || v.is_number(),
     };
     if fits {
         return None;
@@ -116,10 +116,10 @@ fn type_error(node: Node<'_>, value: &Value) -> Option<String> {
         _ => "map",
     };
     let wanted = match node.kind() {
-        Kind::Object => "map",
-        Kind::Array => "list",
-        Kind::String => "string",
-        Kind::Boolean => "boolean",
+        ValueType::Object => "map",
+        ValueType::Array => "list",
+        ValueType::String => "string",
+        ValueType::Boolean => "boolean",
         _ => "numeric (int or float)",
     };
     Some(format!("expected {wanted}, got {got}"))

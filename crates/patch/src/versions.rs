@@ -4,19 +4,18 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 use tricorn_meta::json::equal;
-use tricorn_schema::Node;
+use tricorn_schema::SchemaNode;
 
 use crate::compare::{Comparison, compare, never_owned};
 use crate::fieldpath::FieldSet;
-use crate::managed_fields::Writer;
+use crate::managed_fields::WriteContext;
 use crate::prune::retain_only;
 use crate::typed::{Type, to_set};
 
 /// Provides the schemas of a kind's served versions, and converts between them.
-// RENAME: VersionConverter
-pub trait Versions {
+pub trait VersionConverter {
     /// The schema for a version; `None` if the version is not served.
-    fn node(&self, api_version: &str) -> Option<Node<'_>>;
+    fn node(&self, api_version: &str) -> Option<SchemaNode<'_>>;
 
     /// Converts an object to another served version, without defaulting.
     fn convert(&self, object: &Value, api_version: &str) -> Value;
@@ -25,17 +24,16 @@ pub trait Versions {
 /// The schema of a kind in the version being written, with access to its other versions. A bare schema converts into a kind with a single
 /// version.
 #[derive(Clone, Copy)]
-// RENAME: VersionedSchema
-pub struct Versioned<'a> {
-    pub(crate) node: Node<'a>,
-    versions: &'a dyn Versions,
+pub struct VersionedSchema<'a> {
+    pub(crate) node: SchemaNode<'a>,
+    versions: &'a dyn VersionConverter,
 }
 
 /// The converter for a kind with only one version.
 struct SingleVersion;
 
-impl Versions for SingleVersion {
-    fn node(&self, _api_version: &str) -> Option<Node<'_>> {
+impl VersionConverter for SingleVersion {
+    fn node(&self, _api_version: &str) -> Option<SchemaNode<'_>> {
         None
     }
 
@@ -44,20 +42,20 @@ impl Versions for SingleVersion {
     }
 }
 
-impl<'a> From<Node<'a>> for Versioned<'a> {
-    fn from(node: Node<'a>) -> Self {
+impl<'a> From<SchemaNode<'a>> for VersionedSchema<'a> {
+    fn from(node: SchemaNode<'a>) -> Self {
         Self { node, versions: &SingleVersion }
     }
 }
 
-impl<'a> Versioned<'a> {
+impl<'a> VersionedSchema<'a> {
     /// `node` is the schema of the version being written.
-    pub fn new(node: Node<'a>, versions: &'a dyn Versions) -> Self {
+    pub fn new(node: SchemaNode<'a>, versions: &'a dyn VersionConverter) -> Self {
         Self { node, versions }
     }
 
     /// The type of the object in `api_version`; `None` if that version is no longer served.
-    pub(crate) fn for_version(self, api_version: &str, writer: &Writer<'_>) -> Option<Type<'a>> {
+    pub(crate) fn for_version(self, api_version: &str, writer: &WriteContext<'_>) -> Option<Type<'a>> {
         let node = if api_version == writer.api_version { Some(self.node) } else { self.versions.node(api_version) };
         node.map(Type::Known)
     }
@@ -70,7 +68,7 @@ impl<'a> Versioned<'a> {
     }
 
     /// Translates `set` from `api_version` to the writer's version.
-    pub(crate) fn translate_set(self, set: FieldSet, api_version: &str, object: &Value, writer: &Writer<'_>) -> FieldSet {
+    pub(crate) fn translate_set(self, set: FieldSet, api_version: &str, object: &Value, writer: &WriteContext<'_>) -> FieldSet {
         if api_version == writer.api_version {
             return set;
         }
@@ -118,7 +116,7 @@ pub(crate) struct OwnershipChanges<'a> {
 
 impl<'a> OwnershipChanges<'a> {
     /// `own` is the change in the writer's version. `others` is called at most once for each other version.
-    pub(crate) fn new(writer: &Writer<'a>, own: OwnershipChange, others: &'a dyn Fn(&str) -> Option<OwnershipChange>) -> Self {
+    pub(crate) fn new(writer: &WriteContext<'a>, own: OwnershipChange, others: &'a dyn Fn(&str) -> Option<OwnershipChange>) -> Self {
         Self { api_version: writer.api_version, own, others, known: HashMap::new() }
     }
 

@@ -8,8 +8,7 @@ use crate::pair::{CERTIFICATE, blocks};
 const BEGIN: &str = "-----BEGIN ";
 
 /// The validation errors of a PEM bundle. It must have at least one CA certificate, no duplicates and no other blocks.
-// RENAME: bundle_errors
-pub fn bundle_complaints(pem: &str) -> Vec<String> {
+pub fn bundle_errors(pem: &str) -> Vec<String> {
     let (mut errors, mut indices) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
     for (index, entry) in format!("\n{pem}").split(&format!("\n{BEGIN}")).skip(1).enumerate() {
         match anchor(&format!("{BEGIN}{entry}")) {
@@ -75,7 +74,7 @@ mod tests {
             (a.replace("END CERTIFICATE", "END OTHER"), "entry 0 does not parse as X.509"),
             (format!("{a}{}", b.replacen('\n', "\n!", 1)), "entry 1 does not parse as X.509"),
         ] {
-            assert_eq!(bundle_complaints(&bundle).join("; "), expected, "{bundle}");
+            assert_eq!(bundle_errors(&bundle).join("; "), expected, "{bundle}");
         }
     }
 }

@@ -32,8 +32,7 @@ pub fn read_identity(dir: &Path, name: &str) -> Result<Identity, Error> {
 }
 
 /// Returns the public key (PEM) of `dir/NAME.key`. If that file is missing or invalid, generates and saves a new key first.
-// RENAME: load_or_create_key
-pub fn kept_key(dir: &Path, name: &str) -> Result<String, Error> {
+pub fn load_or_create_key(dir: &Path, name: &str) -> Result<String, Error> {
     let path = dir.join(format!("{name}.key"));
     match read(&path).and_then(|key_pem| public_key(&key_pem)) {
         Err(Error::File { source, .. }) if matches!(source.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {}
@@ -93,17 +92,17 @@ mod tests {
     fn a_key_is_replaced_only_if_it_is_missing_or_invalid() {
         let dir = tempfile::tempdir().unwrap();
         let (pki, hash) = (dir.path().join("pki"), |public: &str| crate::public_key_hash(public).unwrap());
-        let first = kept_key(&pki, "node").unwrap();
+        let first = load_or_create_key(&pki, "node").unwrap();
         assert_eq!(fs::metadata(pki.join("node.key")).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(hash(&kept_key(&pki, "node").unwrap()), hash(&first));
+        assert_eq!(hash(&load_or_create_key(&pki, "node").unwrap()), hash(&first));
         // Not even root can read this one.
         std::os::unix::fs::symlink("loop.key", pki.join("loop.key")).unwrap();
-        assert!(kept_key(&pki, "loop").is_err());
+        assert!(load_or_create_key(&pki, "loop").is_err());
         assert_eq!(hash(&first.replace('\n', "\r\n")), hash(&first), "the same key with other line endings");
-        assert_ne!(hash(&kept_key(&pki, "proxy").unwrap()), hash(&first));
+        assert_ne!(hash(&load_or_create_key(&pki, "proxy").unwrap()), hash(&first));
         fs::write(pki.join("node.key"), "damaged").unwrap();
-        let second = kept_key(&pki, "node").unwrap();
+        let second = load_or_create_key(&pki, "node").unwrap();
         assert_ne!(hash(&second), hash(&first));
-        assert_eq!(hash(&kept_key(&pki, "node").unwrap()), hash(&second));
+        assert_eq!(hash(&load_or_create_key(&pki, "node").unwrap()), hash(&second));
     }
 }

@@ -19,12 +19,12 @@ mod unverified;
 mod verify;
 
 pub use authority::{Authority, Identity, Profile, Usage, new_key, public_key_hash};
-pub use bundle::bundle_complaints;
+pub use bundle::bundle_errors;
 pub use error::Error;
 pub use inspect::{CertificateInfo, Subject, certificate_info, names, not_after, subject};
 pub use join::{JoinToken, Role, new_secret};
 pub use kubeconfig::{Credentials, Kubeconfig};
-pub use pair::{first_key, pair_complaint};
+pub use pair::{first_key, key_pair_error};
 pub use provider::provider;
 pub use request::{SigningRequest, check_issued};
 pub use service_account::{Claims, KubernetesClaims, Reference, ServiceAccountKey, TokenError, Verifier, public_key_from_pem};

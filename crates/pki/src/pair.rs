@@ -17,8 +17,7 @@ const SEQUENCE: u8 = 0x30;
 
 /// Why a certificate and key (both PEM) are not a valid pair, in the words of Go's `crypto/tls`. `None` if they are, or if the key's type
 /// is not supported here.
-// RENAME: key_pair_error
-pub fn pair_complaint(certificate: &[u8], key: &[u8]) -> Option<String> {
+pub fn key_pair_error(certificate: &[u8], key: &[u8]) -> Option<String> {
     let (certificate, key) = (blocks(certificate), blocks(key));
     let Some(leaf) = certificate.iter().find(|block| block.label == CERTIFICATE) else {
         return Some(no_certificate(&labels(&certificate)));
@@ -124,7 +123,7 @@ mod tests {
             ),
             (&certificate, &certificate, Some("tls: found a certificate rather than a key in the PEM for the private key")),
         ] {
-            assert_eq!(pair_complaint(first.as_bytes(), second.as_bytes()).as_deref(), expected);
+            assert_eq!(key_pair_error(first.as_bytes(), second.as_bytes()).as_deref(), expected);
         }
     }
 }

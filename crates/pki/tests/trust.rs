@@ -481,7 +481,7 @@ fn any_of_gos_curves_signs_with_any_of_its_hashes() {
             openssl_certificate(dir.path(), name, &format!("ec -pkeyopt ec_paramgen_curve:{curve}"), signer, more)
         };
         let (ca, same_name) = (make("ca", None, ""), make("same_name", None, ""));
-        assert_eq!(pair_complaint(ca.certificate_pem.as_bytes(), ca.key_pem.as_bytes()), None);
+        assert_eq!(key_pair_error(ca.certificate_pem.as_bytes(), ca.key_pem.as_bytes()), None);
         assert!(RotatingIdentity::new(&Identity { key_pem: same_name.key_pem.clone(), ..ca.clone() }).is_err(), "{curve}");
         for (hash, version) in
             ["-sha256", "-sha384", "-sha512"].iter().flat_map(|hash| rustls::ALL_VERSIONS.iter().map(move |one| (hash, *one)))

@@ -62,7 +62,9 @@ impl ProxyConfig {
 /// Runs the proxy until `shutdown`. Rules and routes stay in the kernel afterwards, so that a restart does not disrupt traffic.
 /// [`crate::cleanup`] removes them.
 pub fn run(config: ProxyConfig, informers: Informers, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
-    Box::pin(tricorn_client::persist("the proxy", shutdown.clone(), move || run_loops(config.clone(), informers.clone(), shutdown.clone())))
+    Box::pin(tricorn_client::restart_on_panic("the proxy", shutdown.clone(), move || {
+        run_loops(config.clone(), informers.clone(), shutdown.clone())
+    }))
 }
 
 async fn run_loops(config: ProxyConfig, informers: Informers, shutdown: CancellationToken) {

@@ -35,8 +35,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The watch cache of one resource. It starts on first use of the resource and is fed by one watch of the store.
 #[derive(Debug)]
-// RENAME: WatchCache
-pub struct Cache {
+pub struct WatchCache {
     resource: StoredResource,
     pub(crate) state: RwLock<State>,
     /// The revision that the cache has reached; 0 until the initial list is done.
@@ -55,7 +54,7 @@ pub struct Cache {
     pub(crate) watcher_index: WatcherIndex,
 }
 
-impl Cache {
+impl WatchCache {
     pub(crate) fn new(resource: StoredResource) -> Self {
         Self {
             resource,
@@ -109,8 +108,7 @@ impl Cache {
     }
 
     /// Subscribes to the cache's revision, which can advance without any change to its objects.
-    // RENAME: subscribe
-    pub fn changes(&self) -> watch::Receiver<i64> {
+    pub fn subscribe(&self) -> watch::Receiver<i64> {
         self.reached.subscribe()
     }
 

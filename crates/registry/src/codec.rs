@@ -11,7 +11,7 @@ const UNSTORED_METADATA: [&str; 2] = ["resourceVersion", "selfLink"];
 /// Encodes the object at `key` for storage, and rejects one that clients could not parse.
 pub(crate) fn encode_checked(key: &str, value: &Value) -> Result<Bytes, Status> {
     // One such object would make every list that contains it unreadable, also for the scheduler and the controllers.
-    if let Some(why) = json::unreadable(value) {
+    if let Some(why) = json::unreadable_reason(value) {
         return Err(Status::bad_request(format!("the object, with its managed fields, {why}")));
     }
     encode(value).map_err(|error| encode_error(key, &error))

@@ -9,8 +9,7 @@ const TOKEN_VERSION: &str = "meta.k8s.io/v1";
 
 /// The position at which a paginated list continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME: ContinueToken
-pub struct Continuation {
+pub struct ContinueToken {
     /// The revision of the first page. `None` continues at the current revision, which makes the list inconsistent.
     pub revision: Option<i64>,
     /// The first key of the page, relative to the listed prefix.
@@ -27,7 +26,7 @@ struct Token {
     start: String,
 }
 
-impl Continuation {
+impl ContinueToken {
     /// Parses the `continue` parameter of a list request.
     pub fn decode(token: &str) -> Result<Self, Status> {
         let invalid = |why: &str| Status::bad_request(format!("continue key is not valid: {why}"));
@@ -63,10 +62,10 @@ mod tests {
     #[test]
     fn tokens_round_trip_and_invalid_ones_are_rejected() {
         for revision in [Some(17), None] {
-            let here = Continuation { revision, start: "ns/name\0".to_owned() };
-            assert_eq!(Continuation::decode(&here.encode()).unwrap(), here);
+            let here = ContinueToken { revision, start: "ns/name\0".to_owned() };
+            assert_eq!(ContinueToken::decode(&here.encode()).unwrap(), here);
         }
-        assert!(Continuation::decode("nonsense").is_err());
-        assert!(Continuation::decode(&Continuation { revision: Some(1), start: "../x".into() }.encode()).is_err());
+        assert!(ContinueToken::decode("nonsense").is_err());
+        assert!(ContinueToken::decode(&ContinueToken { revision: Some(1), start: "../x".into() }.encode()).is_err());
     }
 }

@@ -20,7 +20,7 @@ pub(crate) struct Decoder<'a> {
 impl Decoder<'_> {
     pub(crate) async fn decode(self, kv: &KeyValue) -> Result<Option<Arc<Object>>, Status> {
         let Ok(key) = str::from_utf8(&kv.key) else { return Ok(None) };
-        let text = self.encryption.open(self.resource, &kv.key, &kv.value).await?;
+        let text = self.encryption.decrypt(self.resource, &kv.key, &kv.value).await?;
         let object = Object::decode(key.into(), &text, kv.mod_revision);
         let object = object.inspect_err(|error| tracing::error!(key, %error, "a stored value is not a JSON object; skipping it"));
         Ok(object.ok().map(Arc::new))

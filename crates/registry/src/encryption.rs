@@ -147,8 +147,7 @@ impl Encryption {
     ///
     /// # Errors
     /// If no provider of the resource can decrypt the value. The message names the missing key.
-    // RENAME: decrypt
-    pub async fn open(&self, resource: &StoredResource, key: &[u8], stored: &Bytes) -> Result<Bytes, Status> {
+    pub async fn decrypt(&self, resource: &StoredResource, key: &[u8], stored: &Bytes) -> Result<Bytes, Status> {
         let found =
             providers(&self.rules.load(), resource).iter().find_map(|provider| Some((provider.strip_prefix(stored)?, provider.clone())));
         let decrypted = match found {

@@ -13,24 +13,22 @@ use tricorn_proto::etcdserverpb::{Compare, PutRequest};
 /// Other objects that change with the written one, and preconditions on the objects that the write was based on. A server's cache may be
 /// stale, so nothing is written unless all preconditions hold.
 #[derive(Default)]
-// RENAME: ExtraOps
-pub struct Beside {
+pub struct ExtraOps {
     preconditions: Vec<(StoredResource, Compare)>,
     puts: Vec<(StoredResource, PutRequest)>,
     /// Dropped when the write has finished.
     _guard: Option<Box<dyn Any + Send + Sync>>,
 }
 
-impl fmt::Debug for Beside {
+impl fmt::Debug for ExtraOps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ExtraOps").field("preconditions", &self.preconditions).finish_non_exhaustive()
     }
 }
 
-impl Beside {
+impl ExtraOps {
     /// Creates an empty set that holds `guard`, such as a lock, until the write has succeeded or failed.
-    // RENAME: with_guard
-    pub fn holding(guard: impl Any + Send + Sync) -> Self {
+    pub fn with_guard(guard: impl Any + Send + Sync) -> Self {
         Self { _guard: Some(Box::new(guard)), ..Self::default() }
     }
 
@@ -38,23 +36,21 @@ impl Beside {
     pub fn put(&mut self, resource: &StoredResource, namespace: &str, name: &str, revision: i64, value: &Value) -> Result<(), Status> {
         let key = resource.key(namespace, name);
         let put = PutRequest { value: encode_checked(&key, value)?, key: key.into(), ..PutRequest::default() };
-        self.preconditions.push((resource.clone(), unchanged(put.key.clone(), revision)));
+        self.preconditions.push((resource.clone(), mod_revision_equals(put.key.clone(), revision)));
         self.puts.push((resource.clone(), put));
         Ok(())
     }
 
     /// Requires that an object is still at `revision`.
-    // RENAME: require_unchanged
-    pub fn unchanged(&mut self, resource: &StoredResource, namespace: &str, name: &str, revision: i64) {
-        self.preconditions.push((resource.clone(), unchanged(resource.key(namespace, name).into(), revision)));
+    pub fn require_unchanged(&mut self, resource: &StoredResource, namespace: &str, name: &str, revision: i64) {
+        self.preconditions.push((resource.clone(), mod_revision_equals(resource.key(namespace, name).into(), revision)));
     }
 
     /// Requires that no object of the resource in `namespace` was created or updated after `revision`.
     ///
     /// After a first failed precondition, only creations count. The retry is based on state that is newer than the request, and a steady stream
     /// of updates would otherwise starve it.
-    // RENAME: require_none_newer
-    pub fn none_newer(&mut self, resource: &StoredResource, namespace: &str, revision: i64) {
+    pub fn require_none_newer(&mut self, resource: &StoredResource, namespace: &str, revision: i64) {
         let scope = resource.scope(Some(namespace));
         let compare = Compare {
             result: CompareResult::Less.into(),
@@ -87,8 +83,7 @@ impl Beside {
 }
 
 /// The precondition that `key` was last modified at `revision`. Revision 0 requires that the key does not exist.
-// RENAME: mod_revision_equals
-pub fn unchanged(key: Bytes, revision: i64) -> Compare {
+pub fn mod_revision_equals(key: Bytes, revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),

@@ -1,6 +1,6 @@
 //! List queries and their pagination.
 
-use crate::continue_token::Continuation;
+use crate::continue_token::ContinueToken;
 use crate::keys::StoredResource;
 use crate::object::Object;
 use crate::predicate::Predicate;
@@ -8,27 +8,25 @@ use std::sync::Arc;
 
 /// How fresh the result of a read must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: Freshness
-pub enum Version {
+pub enum Freshness {
     /// Linearizable: the request has no resourceVersion.
     Latest,
     /// Whatever the watch cache has: resourceVersion 0.
     Any,
     /// Like `Any`, but including all writes to the resource through this server.
-    // RENAME: ReadYourWrites
-    Own,
+    ReadYourWrites,
     /// At least this revision.
     NotOlderThan(i64),
     /// Exactly this revision.
     Exact(i64),
 }
 
-impl Version {
+impl Freshness {
     /// The requested revision, if there is one.
     pub fn revision(self) -> Option<i64> {
         match self {
             Self::NotOlderThan(revision) | Self::Exact(revision) => Some(revision),
-            Self::Latest | Self::Any | Self::Own => None,
+            Self::Latest | Self::Any | Self::ReadYourWrites => None,
         }
     }
 }
@@ -39,31 +37,30 @@ pub struct ListQuery {
     /// Only this namespace.
     pub namespace: Option<String>,
     /// How fresh the result must be. Ignored with a continue token, which has its own revision.
-    pub version: Version,
+    pub version: Freshness,
     /// The page size; 0 means no limit.
     pub limit: usize,
     /// The continue token of the previous page.
-    pub continuation: Option<Continuation>,
+    pub continuation: Option<ContinueToken>,
     /// The label and field selectors.
     pub predicate: Predicate,
 }
 
 impl Default for ListQuery {
     fn default() -> Self {
-        Self { namespace: None, version: Version::Latest, limit: 0, continuation: None, predicate: Predicate::all() }
+        Self { namespace: None, version: Freshness::Latest, limit: 0, continuation: None, predicate: Predicate::all() }
     }
 }
 
 /// A whole list, or one page of it.
 #[derive(Clone, Debug)]
-// RENAME: ListPage
-pub struct Listing {
+pub struct ListPage {
     /// The objects, in key order.
     pub objects: Vec<Arc<Object>>,
     /// The revision of the whole list.
     pub revision: i64,
     /// The start of the next page, or `None` on the last page.
-    pub continuation: Option<Continuation>,
+    pub continuation: Option<ContinueToken>,
     /// The `remainingItemCount`. Unknown with a selector.
     pub remaining: Option<usize>,
 }
@@ -78,9 +75,9 @@ pub(crate) struct PageBuilder<'a> {
 
 impl PageBuilder<'_> {
     /// Takes one page from `objects`, which are in key order.
-    pub(crate) fn build<'o>(&self, mut objects: impl Iterator<Item = &'o Arc<Object>>) -> Listing {
+    pub(crate) fn build<'o>(&self, mut objects: impl Iterator<Item = &'o Arc<Object>>) -> ListPage {
         let query = self.query;
-        let mut page = Listing { objects: Vec::new(), revision: self.revision, continuation: None, remaining: None };
+        let mut page = ListPage { objects: Vec::new(), revision: self.revision, continuation: None, remaining: None };
         for object in objects.by_ref() {
             if !query.predicate.matches(object) {
                 continue;
@@ -97,7 +94,7 @@ impl PageBuilder<'_> {
             if query.predicate.is_all() { objects.count() } else { usize::from(objects.any(|object| query.predicate.matches(object))) };
         if left > 0 {
             let last = page.objects.last().map(|object| object.key().trim_start_matches(self.prefix).to_owned()).unwrap_or_default();
-            page.continuation = Some(Continuation { revision: Some(self.revision), start: last + "\0" });
+            page.continuation = Some(ContinueToken { revision: Some(self.revision), start: last + "\0" });
             page.remaining = query.predicate.is_all().then_some(left);
         }
         page
@@ -112,10 +109,9 @@ pub(crate) fn start_key(resource: &StoredResource, query: &ListQuery) -> String 
 
 /// The outcome of a list request.
 #[derive(Debug)]
-// RENAME: ListOutcome
-pub enum Paged {
+pub enum ListOutcome {
     /// The page.
-    Page(Listing),
+    Page(ListPage),
     /// The revision of the first page has been compacted.
     Expired {
         /// The error message for the client.

@@ -15,7 +15,7 @@ use selector_cache::SelectorCache;
 use serde::de::Error;
 use serde_json::Value;
 use std::sync::{Arc, OnceLock};
-use tricorn_meta::excerpt::{excerpt, part};
+use tricorn_meta::excerpt::{excerpt, raw_value_at};
 
 /// One object at one revision, shared by all requests that read, list or watch it.
 ///
@@ -83,7 +83,7 @@ impl Object {
         if let Some(body) = codec::with_resource_version(&self.body, revision) {
             return Ok(Self::new(self.key.clone(), revision, self.header.clone(), body));
         }
-        let mut value = Arc::unwrap_or_clone(self.glance());
+        let mut value = Arc::unwrap_or_clone(self.parse_uncached());
         codec::set_resource_version(&mut value, revision);
         Self::from_value(self.key.clone(), revision, value)
     }
@@ -110,7 +110,7 @@ impl Object {
     }
 
     fn cached_value(&self) -> &Arc<Value> {
-        self.parsed.get_or_init(|| self.glance())
+        self.parsed.get_or_init(|| self.parse_uncached())
     }
 
     fn parse(&self) -> Value {
@@ -127,15 +127,13 @@ impl Object {
     }
 
     /// Like [`Object::value`], for a caller that keeps the result.
-    // RENAME: shared_value
-    pub fn shared(&self) -> Arc<Value> {
+    pub fn shared_value(&self) -> Arc<Value> {
         self.cached_value().clone()
     }
 
     /// Returns the parsed object without caching it, for one-time use. It reuses the result of [`Object::value`] or of the decoded-event cache
     /// if there is one.
-    // RENAME: parse_uncached
-    pub fn glance(&self) -> Arc<Value> {
+    pub fn parse_uncached(&self) -> Arc<Value> {
         if let Some(value) = self.parsed.get() {
             return value.clone();
         }
@@ -148,9 +146,9 @@ impl Object {
     /// Parses only the given dotted paths. The result may also contain other fields.
     pub fn excerpt(&self, paths: &[&str]) -> Arc<Value> {
         if self.parsed.get().is_some() || matches!(*self.transient.lock(), TransientValue::Enabled(Some(_))) {
-            return self.glance();
+            return self.parse_uncached();
         }
-        excerpt(&self.body, paths).map_or_else(|_| self.glance(), Arc::new)
+        excerpt(&self.body, paths).map_or_else(|_| self.parse_uncached(), Arc::new)
     }
 
     /// Starts or stops reusing the result of [`Object::parse_uncached`]. Stopping frees it.
@@ -165,7 +163,7 @@ impl Object {
 
     /// Returns the object in another encoding. `encode` runs on first use, and its result is cached for the lifetime of the object.
     pub fn encoded<E>(&self, encoding: Encoding, encode: impl Fn(&Value) -> Result<Bytes, E>) -> Result<Bytes, E> {
-        self.encodings.get_or_encode(encoding, || encode(&self.glance()))
+        self.encodings.get_or_encode(encoding, || encode(&self.parse_uncached()))
     }
 
     /// The total size of the JSON and all cached encodings.
@@ -189,9 +187,8 @@ impl Object {
     }
 
     /// The JSON text of `metadata`.
-    // RENAME: metadata_json
-    pub fn metadata_text(&self) -> &str {
-        part(&self.body, "metadata").unwrap_or("{}")
+    pub fn metadata_json(&self) -> &str {
+        raw_value_at(&self.body, "metadata").unwrap_or("{}")
     }
 
     /// The value of a label.
@@ -227,7 +224,7 @@ mod tests {
         for stored in [own, other_layout] {
             let object = object(stored);
             let served: Value = serde_json::from_slice(object.body()).unwrap();
-            assert_eq!((&*object.glance(), object.value()), (&served, &served));
+            assert_eq!((&*object.parse_uncached(), object.value()), (&served, &served));
             assert_eq!((object.api_version(), object.namespace(), object.name(), object.uid()), ("v1", "n", "a", "u"));
             assert_eq!(served["metadata"]["resourceVersion"], "7");
             let last = object.with_revision(12).unwrap();
@@ -252,7 +249,7 @@ mod tests {
         let object = object(r#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"a"}}"#);
         object.encoded(Encoding::Cbor, |value| Ok::<_, ()>(value["kind"].to_string().into())).unwrap();
         assert!(object.parsed.get().is_none());
-        assert_eq!(object.shared()["kind"], json!("Pod"));
+        assert_eq!(object.shared_value()["kind"], json!("Pod"));
         assert!(object.parsed.get().is_some());
     }
 

@@ -23,8 +23,7 @@ impl Predicate {
     /// Declares that `read` returns `value` for every matching object, so that a watch is not woken for changes to other objects.
     /// All predicates that name the same `field` of a resource must pass an equivalent `read`.
     #[must_use]
-    // RENAME: with_index
-    pub fn only_where(self, field: String, read: impl Fn(&Object) -> &str + Send + Sync + 'static, value: String) -> Self {
+    pub fn with_index(self, field: String, read: impl Fn(&Object) -> &str + Send + Sync + 'static, value: String) -> Self {
         Self { index_selector: Some(Arc::new(IndexSelector { field, value, read: Arc::new(read) })), ..self }
     }
 

@@ -1,13 +1,13 @@
 //! The [`Registry`], with its gets, lists and watches. Writes are in `write.rs`.
 
-use crate::cache::{self, Cache};
-use crate::continue_token::Continuation;
+use crate::cache::{self, WatchCache};
+use crate::continue_token::ContinueToken;
 use crate::decoder::Decoder;
 use crate::encryption::Encryption;
 use crate::error::{store_error, too_old};
 use crate::keys::{StoredResource, prefix_end};
 use crate::lease_manager::LeaseManager;
-use crate::list::{CONTINUE_EXPIRED_MESSAGE, ListQuery, PageBuilder, Paged, Version, start_key};
+use crate::list::{CONTINUE_EXPIRED_MESSAGE, Freshness, ListOutcome, ListQuery, PageBuilder, start_key};
 use crate::object::Object;
 use crate::predicate::Predicate;
 use crate::range_pager::RangePager;
@@ -45,7 +45,7 @@ pub struct Registry {
 struct Inner {
     store: Store,
     encryption: Encryption,
-    caches: RwLock<HashMap<Arc<str>, Arc<Cache>>>,
+    caches: RwLock<HashMap<Arc<str>, Arc<WatchCache>>>,
     /// One task per watch cache. It ends with the registry, or after its cache is dropped.
     cachers: Mutex<JoinSet<()>>,
     leases: LeaseManager,
@@ -79,13 +79,13 @@ impl Registry {
     }
 
     /// Returns the watch cache of a resource, and starts it on first use. Must be called within a Tokio runtime.
-    pub fn cache(&self, resource: &StoredResource) -> Arc<Cache> {
+    pub fn cache(&self, resource: &StoredResource) -> Arc<WatchCache> {
         if let Some(cache) = self.started_cache(resource) {
             return cache;
         }
         let mut caches = self.inner.caches.write();
         let new = || {
-            let cache = Arc::new(Cache::new(resource.clone()));
+            let cache = Arc::new(WatchCache::new(resource.clone()));
             let mut cachers = self.inner.cachers.lock();
             while cachers.try_join_next().is_some() {}
             cachers.spawn(cache::run(self.inner.store.clone(), self.inner.encryption.clone(), cache.clone()));
@@ -96,12 +96,11 @@ impl Registry {
 
     /// Drops the watch cache of a resource that is no longer served. Its current users get updates for a few more seconds, and a later use starts
     /// a new cache.
-    // RENAME: drop_cache
-    pub fn forget(&self, resource: &StoredResource) {
+    pub fn drop_cache(&self, resource: &StoredResource) {
         self.inner.caches.write().remove(&resource.prefix).inspect(|cache| cache.dropped.notify_one());
     }
 
-    pub(crate) fn started_cache(&self, resource: &StoredResource) -> Option<Arc<Cache>> {
+    pub(crate) fn started_cache(&self, resource: &StoredResource) -> Option<Arc<WatchCache>> {
         self.inner.caches.read().get(&resource.prefix).cloned()
     }
 
@@ -118,7 +117,7 @@ impl Registry {
     }
 
     /// Returns the watch cache once it has caught up with the store's read index, which makes a read from it linearizable.
-    async fn linearizable_cache(&self, resource: &StoredResource) -> Result<Arc<Cache>, Status> {
+    async fn linearizable_cache(&self, resource: &StoredResource) -> Result<Arc<WatchCache>, Status> {
         let cache = self.cache(resource);
         let (revision, ready) = tokio::join!(self.inner.store.read_index(), cache.ready());
         ready?;
@@ -128,20 +127,20 @@ impl Registry {
     }
 
     /// Returns the watch cache once it is as fresh as `version` requires.
-    async fn cache_at(&self, resource: &StoredResource, version: Version) -> Result<Arc<Cache>, Status> {
+    async fn cache_at(&self, resource: &StoredResource, version: Freshness) -> Result<Arc<WatchCache>, Status> {
         match version {
-            Version::Latest => self.linearizable_cache(resource).await,
-            Version::Any => {
+            Freshness::Latest => self.linearizable_cache(resource).await,
+            Freshness::Any => {
                 let cache = self.cache(resource);
                 cache.ready().await?;
                 Ok(cache)
             }
-            Version::Own => {
+            Freshness::ReadYourWrites => {
                 let cache = self.cache(resource);
                 cache.wait_for(cache.last_local_write.load(Ordering::Relaxed)).await?;
                 Ok(cache)
             }
-            Version::NotOlderThan(revision) | Version::Exact(revision) => {
+            Freshness::NotOlderThan(revision) | Freshness::Exact(revision) => {
                 let cache = self.cache(resource);
                 cache.wait_for(revision).await?;
                 Ok(cache)
@@ -150,7 +149,7 @@ impl Registry {
     }
 
     /// Returns the watch cache's revision once it is as fresh as `version` requires.
-    pub async fn revision(&self, resource: &StoredResource, version: Version) -> Result<i64, Status> {
+    pub async fn revision(&self, resource: &StoredResource, version: Freshness) -> Result<i64, Status> {
         Ok(self.cache_at(resource, version).await?.revision())
     }
 
@@ -161,11 +160,11 @@ impl Registry {
         namespace: &'a str,
         name: &'a str,
     ) -> BoxFuture<'a, Result<Arc<Object>, Status>> {
-        Box::pin(self.get(resource, namespace, name, Version::Latest))
+        Box::pin(self.get(resource, namespace, name, Freshness::Latest))
     }
 
     /// Returns one object, as fresh as `version` requires.
-    pub async fn get(&self, resource: &StoredResource, namespace: &str, name: &str, version: Version) -> Result<Arc<Object>, Status> {
+    pub async fn get(&self, resource: &StoredResource, namespace: &str, name: &str, version: Freshness) -> Result<Arc<Object>, Status> {
         let cache = self.cache_at(resource, version).await?;
         cache.get(&resource.key(namespace, name)).ok_or_else(|| Status::not_found(&resource.group, &resource.plural, name))
     }
@@ -180,11 +179,11 @@ impl Registry {
     }
 
     /// Returns a list, or one page of it.
-    pub fn list<'a>(&'a self, resource: &'a StoredResource, query: &'a ListQuery) -> BoxFuture<'a, Result<Paged, Status>> {
+    pub fn list<'a>(&'a self, resource: &'a StoredResource, query: &'a ListQuery) -> BoxFuture<'a, Result<ListOutcome, Status>> {
         Box::pin(async move {
             let continued = query.continuation.as_ref();
             let version = match continued {
-                Some(at) => at.revision.map_or(Version::Latest, Version::Exact),
+                Some(at) => at.revision.map_or(Freshness::Latest, Freshness::Exact),
                 None => query.version,
             };
             let cache = self.cache_at(resource, version).await?;
@@ -192,26 +191,26 @@ impl Registry {
             let start = start_key(resource, query);
             let page = {
                 let state = cache.state.read();
-                let revision = if let Version::Exact(revision) = version { revision } else { state.revision() };
+                let revision = if let Freshness::Exact(revision) = version { revision } else { state.revision() };
                 let page = PageBuilder { prefix: &resource.prefix, query, revision };
                 state.snapshot(&scope, &start, revision).map(|objects| page.build(objects))
             };
             if let Some(page) = page {
-                return Ok(Paged::Page(page));
+                return Ok(ListOutcome::Page(page));
             }
-            let Version::Exact(revision) = version else {
+            let Freshness::Exact(revision) = version else {
                 return Err(Status::internal(format!("list {}: the watch cache has no snapshot of its current revision", resource.prefix)));
             };
             match self.list_from_history(resource, start.max(scope.clone()), revision, query).await {
                 Ok((objects, unread)) => {
                     let mut page = PageBuilder { prefix: &resource.prefix, query, revision }.build(objects.iter());
                     page.remaining = page.remaining.map(|read| read + unread);
-                    Ok(Paged::Page(page))
+                    Ok(ListOutcome::Page(page))
                 }
                 Err(error) if error.code() == 410 => match continued {
                     Some(at) => {
-                        let token = Continuation { revision: None, start: at.start.clone() }.encode();
-                        Ok(Paged::Expired { message: CONTINUE_EXPIRED_MESSAGE, token })
+                        let token = ContinueToken { revision: None, start: at.start.clone() }.encode();
+                        Ok(ListOutcome::Expired { message: CONTINUE_EXPIRED_MESSAGE, token })
                     }
                     None => Err(error),
                 },
@@ -252,10 +251,10 @@ impl Registry {
         &self,
         resource: &StoredResource,
         namespace: Option<&str>,
-        from: Version,
+        from: Freshness,
         predicate: Predicate,
     ) -> Result<Watch, Status> {
-        let (version, from) = (from.revision().map_or(from, |_| Version::Any), from.revision());
+        let (version, from) = (from.revision().map_or(from, |_| Freshness::Any), from.revision());
         let cache = self.cache_at(resource, version).await?;
         let scope = resource.scope(namespace);
         let (from, until, ring, end) = {
@@ -285,7 +284,7 @@ impl Registry {
         &self,
         resource: &StoredResource,
         namespace: Option<&str>,
-        version: Version,
+        version: Freshness,
         predicate: Predicate,
     ) -> Result<(Vec<Arc<Object>>, i64, Watch), Status> {
         let cache = self.cache_at(resource, version).await?;
@@ -365,7 +364,7 @@ impl Registry {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::{ChangeKind, Step, WriteOptions};
+    use crate::{ChangeKind, UpdateAction, WriteOptions};
     use serde_json::json;
     use tricorn_proto::etcdserverpb::{CompactionRequest, PutRequest};
     use tricorn_store::{MemoryDisk, StoreConfig};
@@ -383,7 +382,7 @@ mod tests {
     /// The event types that a watch delivers up to revision `until`.
     async fn event_kinds(watch: &mut Watch, until: i64) -> Vec<ChangeKind> {
         let mut kinds = Vec::new();
-        while watch.seen() < until {
+        while watch.delivered_revision() < until {
             let batch = tokio::time::timeout(Duration::from_secs(60), watch.next()).await.unwrap().unwrap();
             kinds.extend(batch.events.iter().map(|event| event.kind));
         }
@@ -394,7 +393,7 @@ mod tests {
     async fn pages(registry: &Registry, maps: &StoredResource, mut query: ListQuery) -> Vec<(String, Option<usize>)> {
         let mut pages = Vec::new();
         loop {
-            let Paged::Page(page) = registry.list(maps, &query).await.unwrap() else { panic!("the continue token expired") };
+            let ListOutcome::Page(page) = registry.list(maps, &query).await.unwrap() else { panic!("the continue token expired") };
             pages.push((page.objects.iter().map(|object| object.name()).collect(), page.remaining));
             query.continuation = page.continuation;
             if query.continuation.is_none() {
@@ -414,7 +413,7 @@ mod tests {
             let map = json!({"metadata": {"name": name, "namespace": "n"}, "data": {"a": "x".repeat(HISTORY_PAGE_BYTES / 2)}});
             revision = early.create(&maps, "n", name, map, WriteOptions::default()).await.unwrap().revision();
         }
-        early.update(&maps, "n", "c", WriteOptions::default(), |_| async { Ok(Step::Delete) }).await.unwrap();
+        early.guaranteed_update(&maps, "n", "c", WriteOptions::default(), |_| async { Ok(UpdateAction::Delete) }).await.unwrap();
 
         // A registry that starts later does not have these revisions in its watch cache.
         let late = Registry::new(store.clone(), Encryption::default());
@@ -428,7 +427,7 @@ mod tests {
             (1, only("abcde"), vec![("a", None), ("b", None), ("c", None), ("d", None), ("e", None)], 3),
             (2, only("ac"), vec![("ac", None)], 2),
         ] {
-            let query = ListQuery { version: Version::Exact(revision), limit, predicate, ..ListQuery::default() };
+            let query = ListQuery { version: Freshness::Exact(revision), limit, predicate, ..ListQuery::default() };
             let (objects, _) = late.list_from_history(&maps, maps.scope(None), revision, &query).await.unwrap();
             assert!(objects.len() <= read, "{} objects for a page of {limit}", objects.len());
             let expected: Vec<_> = expected.into_iter().map(|(names, unread)| (names.to_owned(), unread)).collect();
@@ -449,10 +448,11 @@ mod tests {
             registry.create(&maps, "n", &name, map, WriteOptions::default()).await.unwrap();
         }
         for (from, error) in [(before, Some(410)), (before + 2, None)] {
-            let watch = registry.watch(&maps, None, Version::Exact(from), Predicate::all()).await;
+            let watch = registry.watch(&maps, None, Freshness::Exact(from), Predicate::all()).await;
             assert_eq!(watch.err().map(|error| error.code()), error, "from {from}");
         }
-        let watch = async || registry.watch(&maps, None, Version::Exact(before + 2), Predicate::all()).await.map_err(|error| error.code());
+        let watch =
+            async || registry.watch(&maps, None, Freshness::Exact(before + 2), Predicate::all()).await.map_err(|error| error.code());
         let mut unread = Vec::new();
         for _ in 0..MAX_TOTAL_BACKLOG_BYTES / MAX_BACKLOG_BYTES {
             unread.push(watch().await.unwrap());
@@ -468,15 +468,15 @@ mod tests {
     async fn a_watch_from_history_misses_nothing_while_the_ring_advances() {
         let store = single_member_store().await;
         let (registry, maps) = (Registry::new(store.clone(), Encryption::default()), StoredResource::builtin("", "configmaps", true));
-        let before = registry.revision(&maps, Version::Latest).await.unwrap();
+        let before = registry.revision(&maps, Freshness::Latest).await.unwrap();
         let write = async |count| {
             for _ in 0..count {
                 put(&store, maps.key("n", "a"), r#"{"metadata":{}}"#).await;
             }
-            registry.revision(&maps, Version::Latest).await.unwrap()
+            registry.revision(&maps, Freshness::Latest).await.unwrap()
         };
         write(5000).await;
-        let mut watch = registry.watch(&maps, None, Version::Exact(before), Predicate::all()).await.unwrap();
+        let mut watch = registry.watch(&maps, None, Freshness::Exact(before), Predicate::all()).await.unwrap();
         assert_eq!(event_kinds(&mut watch, write(10).await).await.len(), 5010);
         registry.shutdown().await;
         store.shutdown().await.unwrap();
@@ -489,7 +489,7 @@ mod tests {
         put(&store, maps.key("n", "a"), r#"{"metadata":{"labels":{"selected":"yes"}}}"#).await;
         let revision = put(&store, maps.key("n", "a"), r#"{"metadata":{}}"#).await;
         store.compact(CompactionRequest { revision, physical: true }).await.unwrap();
-        let watch = registry.watch(&maps, None, Version::Exact(revision - 1), Predicate::all()).await;
+        let watch = registry.watch(&maps, None, Freshness::Exact(revision - 1), Predicate::all()).await;
         assert_eq!(watch.err().map(|error| error.code()), Some(410));
         registry.shutdown().await;
         store.shutdown().await.unwrap();
@@ -499,14 +499,14 @@ mod tests {
     async fn a_value_that_is_not_an_object_counts_as_deleted_on_all_servers() {
         let (store, maps) = (single_member_store().await, StoredResource::builtin("", "configmaps", true));
         let [early, late] = [(); 2].map(|()| Registry::new(store.clone(), Encryption::default()));
-        let before = early.revision(&maps, Version::Latest).await.unwrap();
+        let before = early.revision(&maps, Freshness::Latest).await.unwrap();
         for (name, invalid) in [("a", "garbage"), ("b", "[]")] {
             put(&store, maps.key("n", name), r#"{"metadata":{}}"#).await;
             put(&store, maps.key("n", name), invalid).await;
         }
         for registry in [early, late] {
             assert_eq!(pages(&registry, &maps, ListQuery::default()).await, [(String::new(), None)]);
-            let mut watch = registry.watch(&maps, None, Version::Exact(before), Predicate::all()).await.unwrap();
+            let mut watch = registry.watch(&maps, None, Freshness::Exact(before), Predicate::all()).await.unwrap();
             assert_eq!(event_kinds(&mut watch, before + 4).await, [ChangeKind::Added, ChangeKind::Deleted].repeat(2));
             registry.shutdown().await;
         }

@@ -1,6 +1,6 @@
 //! A watch of one resource: a cursor into the ring buffer of its watch cache.
 
-use crate::cache::{Batch, Cache, Change, ChangeKind, Delivery, IndexBucket, Position, ResumePoint, WatchEvent, WatcherGroup};
+use crate::cache::{Batch, Change, ChangeKind, Delivery, IndexBucket, Position, ResumePoint, WatchCache, WatchEvent, WatcherGroup};
 use crate::error::too_old;
 use crate::object::Object;
 use crate::predicate::{IndexSelector, Predicate};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until};
 use tricorn_meta::Status;
-use tricorn_store::Pacing;
+use tricorn_store::EventCoalescer;
 
 /// The most changes in a batch, except that a revision is never split: a client that resumed from that revision would miss the rest.
 const MAX_BATCH_CHANGES: usize = 256;
@@ -19,7 +19,7 @@ const MIN_BATCH_INTERVAL: Duration = Duration::from_millis(8);
 
 /// A watch of one resource, optionally limited to a namespace and a selector. It ends when it is dropped.
 pub struct Watch {
-    cache: Arc<Cache>,
+    cache: Arc<WatchCache>,
     reached: watch::Receiver<i64>,
     position: Position,
     /// Changes from before `position` that are delivered first, mostly read from the store's history.
@@ -39,12 +39,12 @@ pub struct Watch {
     /// Everything up to this revision has been delivered.
     delivered: i64,
     /// Delays the batches of a busy watch until a tick that all watchers share, so that they are fewer and larger.
-    coalescer: Pacing,
+    coalescer: EventCoalescer,
 }
 
 impl Watch {
     pub(crate) fn new(
-        cache: Arc<Cache>,
+        cache: Arc<WatchCache>,
         position: Position,
         backlog: VecDeque<Arc<Change>>,
         scope: String,
@@ -54,7 +54,7 @@ impl Watch {
         predicate.index_selector =
             predicate.index_selector.or_else(|| IndexSelector::for_namespace(&cache.resource().prefix, &scope).map(Arc::new));
         let bucket = predicate.index_selector.as_ref().map(|index_selector| cache.watcher_index.register(index_selector));
-        let mut reached = bucket.as_ref().map_or_else(|| cache.changes(), |bucket| bucket.notified.subscribe());
+        let mut reached = bucket.as_ref().map_or_else(|| cache.subscribe(), |bucket| bucket.notified.subscribe());
         reached.mark_changed();
         let group = predicate.is_all().then(|| cache.watcher_group(&scope));
         Self {
@@ -70,7 +70,7 @@ impl Watch {
             resume_point: None,
             from,
             delivered: from,
-            coalescer: Pacing::new(MIN_BATCH_INTERVAL),
+            coalescer: EventCoalescer::new(MIN_BATCH_INTERVAL),
         }
     }
 
@@ -97,7 +97,7 @@ impl Watch {
         }
         self.backlog_permit = None;
         loop {
-            self.coalescer.rest().await;
+            self.coalescer.wait().await;
             let tick = self.coalescer.tick();
             let may_have_cached_batch = self.group.is_some() && Instant::now() < tick;
             if let Some(group) = &self.group {
@@ -131,20 +131,17 @@ impl Watch {
     }
 
     /// Requests a progress notification from the store. Its effect shows in [`Watch::delivered_revision`].
-    // RENAME: request_progress
-    pub fn want_progress(&self) {
+    pub fn request_progress(&self) {
         self.cache.request_progress();
     }
 
     /// Waits until the watch cache has reached `revision`. Events up to it may still be waiting for [`Watch::next`].
-    // RENAME: wait_for_cache
-    pub async fn await_cache(&self, revision: i64) -> Result<(), Status> {
+    pub async fn wait_for_cache(&self, revision: i64) -> Result<(), Status> {
         self.cache.wait_for(revision).await
     }
 
     /// The revision up to which all events have been delivered. It advances only while the caller keeps polling for events.
-    // RENAME: delivered_revision
-    pub fn seen(&self) -> i64 {
+    pub fn delivered_revision(&self) -> i64 {
         let Some(resume_point) = &self.resume_point else { return self.delivered };
         let state = self.cache.state.read();
         if resume_point.get().is_none() { self.delivered.max(state.revision()) } else { self.delivered }
@@ -252,14 +249,14 @@ mod tests {
     use std::sync::Weak;
 
     /// A cache of ConfigMaps at revision 1.
-    fn cache() -> Arc<Cache> {
-        let cache = Arc::new(Cache::new(StoredResource::builtin("", "configmaps", true)));
+    fn cache() -> Arc<WatchCache> {
+        let cache = Arc::new(WatchCache::new(StoredResource::builtin("", "configmaps", true)));
         cache.modify(|state| state.replace(1, Vec::new()));
         cache
     }
 
     /// Writes the object at `path`, which is `namespace/name`.
-    fn write(cache: &Cache, path: &str, revision: i64) {
+    fn write(cache: &WatchCache, path: &str, revision: i64) {
         let key = format!("{}{path}", cache.resource().prefix);
         let object = Object::decode(key.into(), br#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{}}"#, revision).unwrap();
         cache.modify(|state| {
@@ -269,7 +266,7 @@ mod tests {
     }
 
     /// A watch from the end of the ring buffer, by a client that has seen everything up to `seen`.
-    fn watch(cache: &Arc<Cache>, namespace: Option<&str>, predicate: &Predicate, seen: i64) -> Watch {
+    fn watch(cache: &Arc<WatchCache>, namespace: Option<&str>, predicate: &Predicate, seen: i64) -> Watch {
         let (position, scope) = (cache.state.read().end(), cache.resource().scope(namespace));
         Watch::new(cache.clone(), position, VecDeque::new(), scope, predicate.clone(), seen)
     }
@@ -359,7 +356,7 @@ mod tests {
     /// Selects the objects of a node: once without and once with the watcher index.
     fn on_node(node: &'static str) -> [Predicate; 2] {
         let plain = Predicate::new(move |object| object.label("node") == Some(node));
-        [plain.clone(), plain.only_where("node".into(), |object| object.label("node").unwrap_or_default(), node.into())]
+        [plain.clone(), plain.with_index("node".into(), |object| object.label("node").unwrap_or_default(), node.into())]
     }
 
     /// Receives all pending events.
@@ -383,9 +380,9 @@ mod tests {
                 let node = [Some("a"), Some("b"), None, Some("a"), Some("a"), Some("c"), None][revision as usize % 7];
                 cache.modify(|state| assign(state, &format!("o{}", revision % 3), node, revision));
             }
-            assert!(indexed.seen() == revision || indexed.reached.has_changed().unwrap());
+            assert!(indexed.delivered_revision() == revision || indexed.reached.has_changed().unwrap());
             assert_eq!(receive_all(&mut indexed).await.unwrap(), receive_all(&mut plain).await.unwrap());
-            assert_eq!((indexed.seen(), plain.seen()), (revision, revision));
+            assert_eq!((indexed.delivered_revision(), plain.delivered_revision()), (revision, revision));
         }
         drop(indexed);
         assert_eq!(format!("{:?}", cache.watcher_index), "[]");
@@ -398,9 +395,9 @@ mod tests {
         assert_eq!(receive_all(&mut indexed).await.unwrap(), []);
         (2..5000).for_each(|revision| cache.modify(|state| assign(state, "other", Some("b"), revision)));
         assert!(!indexed.reached.has_changed().unwrap());
-        assert_eq!(indexed.seen(), 4999);
+        assert_eq!(indexed.delivered_revision(), 4999);
         cache.modify(|state| assign(state, "own", Some("a"), 5000));
-        assert_eq!(indexed.seen(), 1, "a bookmark must not pass an undelivered event");
+        assert_eq!(indexed.delivered_revision(), 1, "a bookmark must not pass an undelivered event");
         assert_eq!(receive_all(&mut indexed).await.unwrap(), [(ChangeKind::Added, 5000)]);
 
         cache.modify(|state| {
@@ -428,7 +425,7 @@ mod tests {
         assert_eq!(receive_all(&mut late).await.unwrap(), []);
 
         (6..5000).for_each(|revision| write(&cache, "m/a", revision));
-        assert!([&prompt, &late].iter().all(|watch| !watch.reached.has_changed().unwrap() && watch.seen() == 4999));
+        assert!([&prompt, &late].iter().all(|watch| !watch.reached.has_changed().unwrap() && watch.delivered_revision() == 4999));
         drop(prompt);
         write(&cache, "n/a", 5000);
         assert_eq!(receive_all(&mut late).await.unwrap(), [(ChangeKind::Modified, 5000)]);

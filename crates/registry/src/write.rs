@@ -3,7 +3,7 @@
 
 use crate::codec::{encode_checked, encode_error};
 use crate::error::write_error;
-use crate::extra_ops::{Beside, unchanged};
+use crate::extra_ops::{ExtraOps, mod_revision_equals};
 use crate::keys::StoredResource;
 use crate::object::Object;
 use crate::registry::Registry;
@@ -34,13 +34,11 @@ pub struct WriteOptions {
 
 /// What the callback of [`Registry::guaranteed_update`] wants done with the object.
 #[derive(Debug)]
-// RENAME: UpdateAction
-pub enum Step {
+pub enum UpdateAction {
     /// Replace the object.
     Put(Value),
     /// Replace the object, in one transaction with extra operations.
-    // RENAME: PutWithExtraOps
-    PutBeside(Value, Beside),
+    PutWithExtraOps(Value, ExtraOps),
     /// Delete the object.
     Delete,
     /// Leave the object unchanged.
@@ -67,12 +65,11 @@ impl Registry {
         value: Value,
         options: WriteOptions,
     ) -> Result<Arc<Object>, Status> {
-        self.create_beside(resource, namespace, name, &value, options, || async { Ok(Beside::default()) }).await
+        self.create_with_extra_ops(resource, namespace, name, &value, options, || async { Ok(ExtraOps::default()) }).await
     }
 
     /// Stores a new object in one transaction with the result of `extra_ops`, which is called again whenever one of its preconditions fails.
-    // RENAME: create_with_extra_ops
-    pub async fn create_beside<F, Fut>(
+    pub async fn create_with_extra_ops<F, Fut>(
         &self,
         resource: &StoredResource,
         namespace: &str,
@@ -83,7 +80,7 @@ impl Registry {
     ) -> Result<Arc<Object>, Status>
     where
         F: FnMut() -> Fut + Send,
-        Fut: Future<Output = Result<Beside, Status>> + Send,
+        Fut: Future<Output = Result<ExtraOps, Status>> + Send,
     {
         let key = resource.key(namespace, name);
         self.started_cache(resource).map_or(Ok(()), |cache| cache.check_decryptable())?;
@@ -116,8 +113,7 @@ impl Registry {
     ///
     /// `try_update` gets the current object and decides what to do. It is called again with a newer object after a conflict, or if it failed on
     /// an object that was stale. Returns the updated object or, after a deletion, its last state with the revision of the deletion.
-    // RENAME: guaranteed_update
-    pub async fn update<F, Fut>(
+    pub async fn guaranteed_update<F, Fut>(
         &self,
         resource: &StoredResource,
         namespace: &str,
@@ -127,7 +123,7 @@ impl Registry {
     ) -> Result<Arc<Object>, Status>
     where
         F: FnMut(Arc<Object>) -> Fut + Send,
-        Fut: Future<Output = Result<Step, Status>> + Send,
+        Fut: Future<Output = Result<UpdateAction, Status>> + Send,
     {
         let key = resource.key(namespace, name);
         let cache = self.cache(resource);
@@ -156,7 +152,7 @@ impl Registry {
                 }
                 Err(error) => return Err(error),
             };
-            if precondition_failed && let Step::PutBeside(_, extra_ops) = &mut action {
+            if precondition_failed && let UpdateAction::PutWithExtraOps(_, extra_ops) = &mut action {
                 extra_ops.relax_for_retry();
             }
             match self.apply_action(resource, &key, &current, action, options, is_fresh).await? {
@@ -178,7 +174,7 @@ impl Registry {
         resource: &StoredResource,
         key: &str,
         current: &Arc<Object>,
-        action: Step,
+        action: UpdateAction,
         options: WriteOptions,
         is_fresh: bool,
     ) -> Result<Result<Arc<Object>, Option<Arc<Object>>>, Status> {
@@ -187,19 +183,19 @@ impl Registry {
             None => Ok(Err(None)),
         };
         let (put, extra_ops) = match action {
-            Step::Keep if is_fresh && !self.encryption().applies_to(resource) => return Ok(Ok(current.clone())),
+            UpdateAction::Keep if is_fresh && !self.encryption().applies_to(resource) => return Ok(Ok(current.clone())),
             // Check that the object is not stale. A no-op update also rewrites an object under the current encryption key, which key rotation
             // relies on.
-            Step::Keep => match self.read_key(key).await? {
+            UpdateAction::Keep => match self.read_key(key).await? {
                 Some(kv) if kv.mod_revision == current.revision() => match self.encryption().is_current(resource, &kv.value) {
                     true => return Ok(Ok(current.clone())),
-                    false => (Some(Arc::unwrap_or_clone(current.glance())), Beside::default()),
+                    false => (Some(Arc::unwrap_or_clone(current.parse_uncached())), ExtraOps::default()),
                 },
                 other => return conflict(other).await,
             },
-            Step::Put(value) => (Some(value), Beside::default()),
-            Step::PutBeside(value, extra_ops) => (Some(value), extra_ops),
-            Step::Delete => (None, Beside::default()),
+            UpdateAction::Put(value) => (Some(value), ExtraOps::default()),
+            UpdateAction::PutWithExtraOps(value, extra_ops) => (Some(value), extra_ops),
+            UpdateAction::Delete => (None, ExtraOps::default()),
         };
         let stored = put.as_ref().map(|value| encode_checked(key, value)).transpose()?;
         let done = |revision| match put.as_ref().zip(stored.as_ref()) {
@@ -235,7 +231,7 @@ impl Registry {
         key: &'a str,
         revision: i64,
         put: Option<(Bytes, i64)>,
-        extra_ops: &'a Beside,
+        extra_ops: &'a ExtraOps,
         options: WriteOptions,
     ) -> BoxFuture<'a, Result<TxnOutcome, Status>> {
         Box::pin(async move {
@@ -249,7 +245,7 @@ impl Registry {
             };
             let read_back = Request::RequestRange(RangeRequest { key: key_bytes.clone(), ..RangeRequest::default() });
             let mut request = TxnRequest {
-                compare: vec![unchanged(key_bytes, revision)],
+                compare: vec![mod_revision_equals(key_bytes, revision)],
                 success: vec![RequestOp { request: Some(operation) }],
                 failure: vec![RequestOp { request: Some(read_back) }],
             };

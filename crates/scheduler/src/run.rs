@@ -9,7 +9,7 @@ use rand::RngExt;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::task::{JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
-use tricorn_client::{Change, Informers, Kind, Objects, Recorder, survive};
+use tricorn_client::{Change, Informers, Kind, Objects, Recorder, catch_panic};
 
 use crate::SCHEDULER_NAME;
 use crate::actions::Executor;
@@ -107,7 +107,7 @@ async fn schedule(mut updates: UnboundedReceiver<Update>, executor: &Arc<Executo
             start = start.wrapping_add(1);
             let executor = executor.clone();
             tasks.spawn(async move {
-                let outcome = survive("scheduler", executor.execute(&pod, action)).await;
+                let outcome = catch_panic("scheduler", executor.execute(&pod, action)).await;
                 (pod, outcome.unwrap_or(Outcome::Failed))
             });
             // A long queue must not keep other tasks from running.

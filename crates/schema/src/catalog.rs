@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use crate::node::{Definitions, Node, Written};
+use crate::node::{Definitions, Presence, SchemaNode};
 use ahash::HashMap;
 use tricorn_meta::{GroupVersionKind, gvk};
 
@@ -95,7 +95,7 @@ impl Resource {
     }
 
     /// The schema of its objects, if it is built in.
-    pub fn schema(&self) -> Option<Node<'static>> {
+    pub fn schema(&self) -> Option<SchemaNode<'static>> {
         definitions().node(&self.definition)
     }
 }
@@ -236,9 +236,9 @@ pub fn definitions() -> &'static Definitions {
         definitions.set_merging("io.k8s.api.core.v1.LocalObjectReference", "name", &["default="]);
         for (type_name, when, fields) in table_rows(FIELDS_TABLE) {
             let written = match when {
-                "always" => Written::Always,
-                "nonzero" => Written::Nonzero,
-                "null" => Written::NullIfEmpty,
+                "always" => Presence::Always,
+                "nonzero" => Presence::OmitEmpty,
+                "null" => Presence::NullIfEmpty,
                 _ => continue,
             };
             fields.split(' ').for_each(|field| definitions.set_presence(type_name, field, written));
@@ -251,14 +251,14 @@ pub fn definitions() -> &'static Definitions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::{Kind, ListType};
+    use crate::node::{ListType, ValueType};
 
     #[test]
     fn every_resource_has_a_type() {
         for resource in catalog().resources() {
             let schema = resource.schema();
             assert!(schema.is_some(), "{} has no definition {}", resource.plural, resource.definition);
-            assert_eq!(schema.map(Node::kind), Some(Kind::Object), "{}", resource.plural);
+            assert_eq!(schema.map(SchemaNode::kind), Some(ValueType::Object), "{}", resource.plural);
             assert!(
                 schema.is_some_and(|s| s.field("metadata").is_some_and(|m| m.field("ownerReferences").is_some())),
                 "{}",
@@ -272,12 +272,12 @@ mod tests {
     fn merge_keys_are_in_place() {
         let pod = catalog().resource("", "v1", "pods").and_then(Resource::schema);
         let containers = pod.and_then(|p| p.field("spec")).and_then(|s| s.field("containers"));
-        assert_eq!(containers.and_then(Node::patch_merge_key), Some("name"));
-        assert_eq!(containers.map(Node::list_type), Some(ListType::Map(&["name".to_owned()])));
-        let ports = containers.and_then(Node::items).and_then(|c| c.field("ports"));
-        assert_eq!(ports.map(Node::list_type), Some(ListType::Map(&["containerPort".to_owned(), "protocol".to_owned()])));
-        let limits = containers.and_then(Node::items).and_then(|c| c.field("resources")).and_then(|r| r.field("limits"));
-        assert_eq!(limits.and_then(Node::additional).map(Node::kind), Some(Kind::Quantity));
+        assert_eq!(containers.and_then(SchemaNode::patch_merge_key), Some("name"));
+        assert_eq!(containers.map(SchemaNode::list_type), Some(ListType::Map(&["name".to_owned()])));
+        let ports = containers.and_then(SchemaNode::items).and_then(|c| c.field("ports"));
+        assert_eq!(ports.map(SchemaNode::list_type), Some(ListType::Map(&["containerPort".to_owned(), "protocol".to_owned()])));
+        let limits = containers.and_then(SchemaNode::items).and_then(|c| c.field("resources")).and_then(|r| r.field("limits"));
+        assert_eq!(limits.and_then(SchemaNode::additional_properties).map(SchemaNode::kind), Some(ValueType::Quantity));
     }
 
     #[test]

@@ -28,8 +28,7 @@ pub fn table(group: &str, kind: &str, objects: &[&Value], now: Timestamp) -> Val
 }
 
 /// The objects in display order: list order, except that FlowSchemas are sorted by matching precedence.
-// RENAME: sort_for_display
-pub fn in_order<'a>(group: &str, kind: &str, objects: &[&'a Value]) -> Vec<&'a Value> {
+pub fn sort_for_display<'a>(group: &str, kind: &str, objects: &[&'a Value]) -> Vec<&'a Value> {
     let mut objects = objects.to_vec();
     if (group, kind) == ("flowcontrol.apiserver.k8s.io", "FlowSchema") {
         let sort_key = |schema: &'a Value| (int(schema, "spec.matchingPrecedence"), text(schema, "metadata.name"));

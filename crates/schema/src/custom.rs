@@ -10,8 +10,8 @@ mod pattern;
 pub(crate) mod regex_cache;
 mod validation;
 
-pub use defaults::{default, has_defaults, is_defaulted, is_pruned};
+pub use defaults::{apply_defaults, has_defaults, is_defaulted, is_pruned};
 pub(crate) use implicit::visit_schemas;
-pub use implicit::{closed, with_own_fields};
+pub use implicit::{add_type_and_object_meta, close_objects};
 pub use regex_cache::has_large_patterns;
-pub use validation::Rules;
+pub use validation::SchemaValidator;

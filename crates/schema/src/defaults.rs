@@ -12,8 +12,7 @@ use serde_json::{Map, Value, json};
 use tricorn_meta::json::{list, text};
 
 /// Normalizes an object and applies the defaults of its kind. Idempotent.
-// RENAME: apply_defaults
-pub fn default(group: &str, kind: &str, object: &mut Value) {
+pub fn apply_defaults(group: &str, kind: &str, object: &mut Value) {
     // Normalization drops empty lists, but this one is a request to clear the managed fields.
     let resets_managed_fields = object["metadata"]["managedFields"].as_array().is_some_and(Vec::is_empty);
     crate::normalize_builtin(object);

@@ -5,8 +5,7 @@ use serde_json::Value;
 const META: [&str; 2] = ["metadata.name", "metadata.namespace"];
 
 /// The selectable fields of a kind. Cluster-scoped kinds with their own list omit the namespace.
-// RENAME: selectable_fields
-pub fn supported(group: &str, kind: &str) -> &'static [&'static str] {
+pub fn selectable_fields(group: &str, kind: &str) -> &'static [&'static str] {
     match (group, kind) {
         ("", "Pod") => &[
             "metadata.name",
@@ -65,12 +64,11 @@ pub fn supported(group: &str, kind: &str) -> &'static [&'static str] {
 }
 
 /// Upstream's error message for an unsupported field, which varies by kind.
-// RENAME: unsupported_field_message
-pub fn refusal(group: &str, kind: &str, field: &str) -> String {
+pub fn unsupported_field_message(group: &str, kind: &str, field: &str) -> String {
     match kind {
         "Job" => format!("field label {field:?} not supported for Job"),
         "ResourceSlice" => format!("field label not supported for resource.k8s.io/v1, Kind=ResourceSlice: {field}"),
-        _ if supported(group, kind) == META => {
+        _ if selectable_fields(group, kind) == META => {
             format!("{field:?} is not a known field selector: only \"metadata.name\", \"metadata.namespace\"")
         }
         _ => format!("field label not supported: {field}"),
@@ -80,28 +78,27 @@ pub fn refusal(group: &str, kind: &str, field: &str) -> String {
 /// The value of a field for selector matching: empty if it is unset, and `None` if it is not selectable. `at` returns the object's value at
 /// a dotted path, or null.
 pub fn value(group: &str, kind: &str, path: &str, at: impl Fn(&str) -> Value) -> Option<String> {
-    if !supported(group, kind).contains(&path) {
+    if !selectable_fields(group, kind).contains(&path) {
         return None;
     }
     let number = |path| at(path).as_i64().unwrap_or(0).to_string();
     Some(match (kind, path) {
         ("Node", "spec.unschedulable") | ("Pod", "spec.hostNetwork") => (at(path) == true).to_string(),
-        ("Pod", "spec.host") => compared(at("spec.nodeName")),
+        ("Pod", "spec.host") => to_selector_value(at("spec.nodeName")),
         // Upstream accepts this field but never populates it.
         ("Pod", "status.podIPs") => String::new(),
         ("ReplicationController", "status.replicas") => number(path),
         ("Job", "status.successful") => number("status.succeeded"),
         ("Event", "source") => {
             let names = ["source.component", "deprecatedSource.component", "reportingComponent"];
-            names.into_iter().map(|path| compared(at(path))).find(|name| !name.is_empty()).unwrap_or_default()
+            names.into_iter().map(|path| to_selector_value(at(path))).find(|name| !name.is_empty()).unwrap_or_default()
         }
-        _ => compared(at(path)),
+        _ => to_selector_value(at(path)),
     })
 }
 
 /// Converts a JSON value to the string that field selectors compare.
-// RENAME: to_selector_value
-pub fn compared(value: Value) -> String {
+pub fn to_selector_value(value: Value) -> String {
     match value {
         Value::String(text) => text,
         Value::Null => String::new(),
@@ -134,7 +131,7 @@ mod tests {
         // These are computed, and covered by the test above.
         let computed = ["spec.host", "status.podIPs", "status.successful", "source"];
         for resource in crate::catalog().resources().filter(|resource| resource.has_verb("list")) {
-            for path in supported(&resource.group, &resource.kind).iter().filter(|path| !computed.contains(path)) {
+            for path in selectable_fields(&resource.group, &resource.kind).iter().filter(|path| !computed.contains(path)) {
                 let node = resource.schema().and_then(|schema| path.split('.').try_fold(schema, |node, name| node.field(name)));
                 assert!(node.is_some(), "{} has no {path}", resource.kind);
                 let held = match *path {
@@ -168,8 +165,8 @@ mod tests {
             ),
         ];
         for (group, kind, field, words) in cases {
-            assert!(!supported(group, kind).contains(&field), "{kind} {field}");
-            assert_eq!(refusal(group, kind, field), words);
+            assert!(!selectable_fields(group, kind).contains(&field), "{kind} {field}");
+            assert_eq!(unsupported_field_message(group, kind, field), words);
         }
     }
 }

@@ -43,11 +43,11 @@ use tricorn_meta::FieldError;
 use crate::validation::{ErrorList, Field, addresses, metadata};
 
 pub use crate::validation::metadata::MAX_ANNOTATIONS_BYTES;
-pub use crd::is_guarded;
-pub use devices::{ADMIN_ACCESS, admin_access};
+pub use crd::is_protected_group;
+pub use devices::{ADMIN_ACCESS_LABEL, admin_access_error};
 pub use pod::qos_class;
-pub use strategy::{count_generation, date, has_generation, has_status, prepare_for_create, prepare_for_update};
-pub use warnings::{custom_warnings, early_warnings, warnings};
+pub use strategy::{has_generation, has_status, prepare_for_create, prepare_for_update, set_timestamps, update_generation};
+pub use warnings::{custom_resource_warnings, warnings, warnings_before_prepare};
 
 /// Validates a new object, which is defaulted, prepared, named and in its storage version. For an Event, `group` is the API group of the
 /// request, because `events.k8s.io` is stricter.
@@ -89,7 +89,7 @@ pub fn validate_update(group: &str, kind: &str, new: &Value, old: &Value, subres
         return Vec::new();
     }
     let mut previous = old.clone();
-    crate::defaults::default(group, kind, &mut previous);
+    crate::defaults::apply_defaults(group, kind, &mut previous);
     disabled_fields::drop_fields(group, kind, &mut previous);
     // Some pods reject every resize or ephemeral container. That error concerns the request, so it must not count as pre-existing.
     let unchanged = subresource.filter(|subresource_name| !matches!(*subresource_name, "resize" | "ephemeralcontainers"));

@@ -3,14 +3,14 @@
 
 use std::fmt::Write;
 
-use crate::node::Node;
+use crate::node::SchemaNode;
 
 /// The last segment of a path and a reference to its parent, which lives on the caller's stack.
 #[derive(Clone, Copy)]
 pub(crate) enum LazyPath<'a> {
     Root,
     /// A named field of a struct with this schema.
-    Field(&'a LazyPath<'a>, &'a str, Node<'a>),
+    Field(&'a LazyPath<'a>, &'a str, SchemaNode<'a>),
     /// A map entry.
     Key(&'a LazyPath<'a>, &'a str),
     /// A list item.
@@ -19,10 +19,10 @@ pub(crate) enum LazyPath<'a> {
 
 impl<'a> LazyPath<'a> {
     /// Descends into `key` of an object with the schema `of`. Returns the new path and the child's schema, or `None` for an unknown field.
-    pub fn enter(&'a self, of: Node<'a>, key: &'a str) -> Option<(Self, Node<'a>)> {
+    pub fn enter(&'a self, of: SchemaNode<'a>, key: &'a str) -> Option<(Self, SchemaNode<'a>)> {
         match of.field(key) {
             Some(field) => Some((Self::Field(self, key, of), field)),
-            None => Some((Self::Key(self, key), of.additional()?)),
+            None => Some((Self::Key(self, key), of.additional_properties()?)),
         }
     }
 

@@ -22,7 +22,7 @@ pub mod usage;
 mod validation;
 
 pub use catalog::{Catalog, Resource, Subresource, catalog, definition_name, definitions};
-pub use mismatch::{Mismatch, mismatch, mismatch_of_custom};
-pub use node::{Definitions, Kind, ListType, MapType, Node, PatchStrategies, Rooted, Written};
+pub use mismatch::{TypeMismatch, find_custom_type_mismatch, find_type_mismatch};
+pub use node::{Definitions, ListType, MapType, PatchStrategies, Presence, RootSchema, SchemaNode, ValueType};
 pub use normalization::{normalize, normalize_builtin, normalize_custom, normalize_metadata, zero_object};
 pub use pruning::{prune, prune_unknown};

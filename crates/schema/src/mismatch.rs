@@ -6,7 +6,7 @@ use serde_json::Value;
 use tricorn_meta::Timestamp;
 
 use crate::lazy_path::LazyPath;
-use crate::node::{Kind, Node};
+use crate::node::{SchemaNode, ValueType};
 use crate::normalization::{decode_base64, parse_quantity};
 
 /// The maximum nesting depth of an object.
@@ -23,8 +23,7 @@ const SCHEMA: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.J
 
 /// A value that does not have the type of its field.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME: TypeMismatch
-pub struct Mismatch {
+pub struct TypeMismatch {
     /// The field path, such as `spec.containers[0].image`.
     pub path: String,
     /// The JSON decoder's message, such as `json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32`.
@@ -34,20 +33,18 @@ pub struct Mismatch {
 }
 
 /// Finds the first non-null value that has the wrong type or nests too deeply.
-// RENAME: find_type_mismatch
-pub fn mismatch(node: Node<'_>, value: &Value) -> Option<Mismatch> {
+pub fn find_type_mismatch(node: SchemaNode<'_>, value: &Value) -> Option<TypeMismatch> {
     walk(node, value, &LazyPath::Root, true, 0).break_value()
 }
 
 /// The same check for a custom resource, in which only the metadata is decoded into Go types.
-// RENAME: find_custom_type_mismatch
-pub fn mismatch_of_custom(node: Node<'_>, value: &Value) -> Option<Mismatch> {
+pub fn find_custom_type_mismatch(node: SchemaNode<'_>, value: &Value) -> Option<TypeMismatch> {
     walk(node, value, &LazyPath::Root, false, 0).break_value()
 }
 
 /// Checks a value recursively. Without `check_types`, only the depth is checked.
-fn walk(node: Node<'_>, value: &Value, location: &LazyPath<'_>, check_types: bool, depth: usize) -> ControlFlow<Mismatch> {
-    let node = if node.kind() == Kind::Any { resolve_schema_union(node, value).unwrap_or(node) } else { node };
+fn walk(node: SchemaNode<'_>, value: &Value, location: &LazyPath<'_>, check_types: bool, depth: usize) -> ControlFlow<TypeMismatch> {
+    let node = if node.kind() == ValueType::Any { resolve_schema_union(node, value).unwrap_or(node) } else { node };
     let too_deep = depth > MAX_DEPTH;
     let why = if too_deep {
         Some("json: exceeded max depth".to_owned())
@@ -56,7 +53,7 @@ fn walk(node: Node<'_>, value: &Value, location: &LazyPath<'_>, check_types: boo
     };
     if let Some(reason) = why {
         let conversion = conversion_error(node, value).unwrap_or_else(|| reason.clone());
-        return ControlFlow::Break(Mismatch { path: location.path(), reason, conversion });
+        return ControlFlow::Break(TypeMismatch { path: location.path(), reason, conversion });
     }
     match (value, node.items()) {
         (Value::Object(map), _) => map.iter().try_for_each(|(key, value)| match location.enter(node, key) {
@@ -81,30 +78,30 @@ fn go_field_name(location: &LazyPath<'_>) -> String {
 }
 
 /// The decoder's error for this value, if any.
-fn decode_error(node: Node<'_>, value: &Value, location: &LazyPath<'_>) -> Option<String> {
+fn decode_error(node: SchemaNode<'_>, value: &Value, location: &LazyPath<'_>) -> Option<String> {
     let cannot_unmarshal =
         |wanted: String, found: String| Some(format!("json: cannot unmarshal {found} into {} of type {wanted}", go_field_name(location)));
     match (node.kind(), value) {
-        (_, Value::Null) | (Kind::Any, _) => None,
-        (Kind::Object, Value::Object(_)) | (Kind::Array, Value::Array(_)) | (Kind::Boolean, Value::Bool(_)) => None,
-        (Kind::Number, Value::Number(_)) => None,
-        (Kind::String, Value::String(text)) => format_error(node.format().unwrap_or_default(), text),
-        (Kind::Integer, Value::Number(number)) => {
+        (_, Value::Null) | (ValueType::Any, _) => None,
+        (ValueType::Object, Value::Object(_)) | (ValueType::Array, Value::Array(_)) | (ValueType::Boolean, Value::Bool(_)) => None,
+        (ValueType::Number, Value::Number(_)) => None,
+        (ValueType::String, Value::String(text)) => format_error(node.format().unwrap_or_default(), text),
+        (ValueType::Integer, Value::Number(number)) => {
             let wide = node.format() != Some("int32");
             let fits = number.as_i64().is_some_and(|n| wide || i32::try_from(n).is_ok());
             if fits { None } else { cannot_unmarshal(go_type(node), format!("number {number}")) }
         }
-        (Kind::IntOrString, Value::String(_)) => None,
-        (Kind::IntOrString, Value::Number(number)) if number.as_i64().is_some_and(|n| i32::try_from(n).is_ok()) => None,
-        (Kind::IntOrString, Value::Number(number)) => cannot_unmarshal("int32".to_owned(), format!("number {number}")),
-        (Kind::Quantity, value) => quantity_error(value),
+        (ValueType::IntOrString, Value::String(_)) => None,
+        (ValueType::IntOrString, Value::Number(number)) if number.as_i64().is_some_and(|n| i32::try_from(n).is_ok()) => None,
+        (ValueType::IntOrString, Value::Number(number)) => cannot_unmarshal("int32".to_owned(), format!("number {number}")),
+        (ValueType::Quantity, value) => quantity_error(value),
         (_, value) => cannot_unmarshal(go_type(node), json_type(value).to_owned()),
     }
 }
 
 /// For a union such as `JSONSchemaPropsOrBool`, the alternative that `value` has. `None` for a permitted boolean, or if `node` is no such
 /// union.
-fn resolve_schema_union(node: Node<'_>, value: &Value) -> Option<Node<'static>> {
+fn resolve_schema_union(node: SchemaNode<'_>, value: &Value) -> Option<SchemaNode<'static>> {
     let other = node.type_name()?.strip_prefix(SCHEMA)?;
     let schema = crate::definitions().node(SCHEMA)?;
     match (other, value) {
@@ -121,9 +118,9 @@ fn short_name(name: &str) -> &str {
 }
 
 /// The Go name of a type.
-fn go_type(node: Node<'_>) -> String {
+fn go_type(node: SchemaNode<'_>) -> String {
     match node.kind() {
-        Kind::Object => match (node.type_name(), node.additional()) {
+        ValueType::Object => match (node.type_name(), node.additional_properties()) {
             (Some(name), _) => {
                 let package = name.rsplit('.').nth(1).unwrap_or_default();
                 format!("{package}.{}", short_name(name))
@@ -131,21 +128,21 @@ fn go_type(node: Node<'_>) -> String {
             (None, Some(of)) => format!("map[string]{}", go_type(of)),
             (None, None) => "map[string]interface {}".to_owned(),
         },
-        Kind::Array => format!("[]{}", node.items().map_or_else(|| "interface {}".to_owned(), go_type)),
-        Kind::String if node.format() == Some("byte") => "[]uint8".to_owned(),
-        Kind::String => "string".to_owned(),
-        Kind::Boolean => "bool".to_owned(),
-        Kind::Integer if node.format() == Some("int32") => "int32".to_owned(),
-        Kind::Integer => "int64".to_owned(),
-        Kind::Number => "float64".to_owned(),
-        Kind::IntOrString => "int32".to_owned(),
-        Kind::Quantity => "resource.Quantity".to_owned(),
-        Kind::Any => "interface {}".to_owned(),
+        ValueType::Array => format!("[]{}", node.items().map_or_else(|| "interface {}".to_owned(), go_type)),
+        ValueType::String if node.format() == Some("byte") => "[]uint8".to_owned(),
+        ValueType::String => "string".to_owned(),
+        ValueType::Boolean => "bool".to_owned(),
+        ValueType::Integer if node.format() == Some("int32") => "int32".to_owned(),
+        ValueType::Integer => "int64".to_owned(),
+        ValueType::Number => "float64".to_owned(),
+        ValueType::IntOrString => "int32".to_owned(),
+        ValueType::Quantity => "resource.Quantity".to_owned(),
+        ValueType::Any => "interface {}".to_owned(),
     }
 }
 
 /// The unstructured converter's error for this value. `None` if the type decodes itself, in which case the decoder's message applies.
-fn conversion_error(node: Node<'_>, value: &Value) -> Option<String> {
+fn conversion_error(node: SchemaNode<'_>, value: &Value) -> Option<String> {
     let found = match value {
         Value::Null => return None,
         Value::Bool(_) => "bool",
@@ -157,17 +154,17 @@ fn conversion_error(node: Node<'_>, value: &Value) -> Option<String> {
     };
     let wanted = go_type(node);
     Some(match (node.kind(), found) {
-        (Kind::Any | Kind::IntOrString | Kind::Quantity, _) | (Kind::Integer, "int64") => return None,
-        (Kind::String, "string") if node.format() == Some("byte") => {
+        (ValueType::Any | ValueType::IntOrString | ValueType::Quantity, _) | (ValueType::Integer, "int64") => return None,
+        (ValueType::String, "string") if node.format() == Some("byte") => {
             format!("error decoding from json: {}", format_error("byte", value.as_str().unwrap_or_default())?)
         }
-        (Kind::String, _) if node.format() == Some("date-time") => return None,
-        (Kind::String, _) if node.format() == Some("byte") => format!("cannot restore slice from {found}"),
-        (Kind::Array, _) => format!("cannot restore slice from {found}"),
-        (Kind::Object, _) if node.additional().is_some() => format!("cannot restore map from {found}"),
-        (Kind::Object, _) => format!("cannot restore struct from: {found}"),
+        (ValueType::String, _) if node.format() == Some("date-time") => return None,
+        (ValueType::String, _) if node.format() == Some("byte") => format!("cannot restore slice from {found}"),
+        (ValueType::Array, _) => format!("cannot restore slice from {found}"),
+        (ValueType::Object, _) if node.additional_properties().is_some() => format!("cannot restore map from {found}"),
+        (ValueType::Object, _) => format!("cannot restore struct from: {found}"),
         // Go's reflection could convert these, so upstream rejects them explicitly.
-        (Kind::String, "int64") | (Kind::Integer, "float64") => format!("cannot convert {found} to {wanted}"),
+        (ValueType::String, "int64") | (ValueType::Integer, "float64") => format!("cannot convert {found} to {wanted}"),
         _ => format!("unrecognized type: {wanted}"),
     })
 }
@@ -246,7 +243,7 @@ mod tests {
 
     fn reason_for(group: &str, plural: &str, value: Value) -> String {
         let Some(node) = catalog().resource(group, "v1", plural).and_then(|r| r.schema()) else { panic!("{plural}") };
-        mismatch(node, &value).map(|one| one.reason).unwrap_or_default()
+        find_type_mismatch(node, &value).map(|one| one.reason).unwrap_or_default()
     }
 
     #[test]
@@ -314,7 +311,7 @@ mod tests {
             (json!({"metadata": {"labels": []}}), "cannot restore map from slice"),
             (json!({"spec": {"template": {"spec": {"containers": {}}}}}), "cannot restore slice from map"),
         ] {
-            assert_eq!(mismatch(node, &value).map(|one| one.conversion).unwrap_or_default(), expected, "{value}");
+            assert_eq!(find_type_mismatch(node, &value).map(|one| one.conversion).unwrap_or_default(), expected, "{value}");
         }
     }
 
@@ -330,7 +327,7 @@ mod tests {
             (json!({"additionalProperties": "true"}), Some("additionalProperties")),
             (json!({"dependencies": {"a": [1]}}), Some("dependencies.a[0]")),
         ] {
-            assert_eq!(mismatch(node, &schema).map(|one| one.path).as_deref(), path, "{schema}");
+            assert_eq!(find_type_mismatch(node, &schema).map(|one| one.path).as_deref(), path, "{schema}");
         }
     }
 
@@ -341,7 +338,7 @@ mod tests {
             (json!({"containers": [{"args": [1]}], "nodeSelector": {"a": 1}}), "spec.containers[0].args[0]"),
             (json!({"containers": [{"args": []}], "nodeSelector": {"a": 1}}), "spec.nodeSelector.a"),
         ] {
-            assert_eq!(mismatch(node, &json!({"spec": spec})).map(|one| one.path).as_deref(), Some(path));
+            assert_eq!(find_type_mismatch(node, &json!({"spec": spec})).map(|one| one.path).as_deref(), Some(path));
         }
     }
 }

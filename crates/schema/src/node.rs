@@ -5,8 +5,7 @@ use serde_json::{Map, Value};
 
 /// The type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: ValueType
-pub enum Kind {
+pub enum ValueType {
     /// A JSON object: a struct with named fields, a map, or both.
     Object,
     /// A list.
@@ -30,13 +29,11 @@ pub enum Kind {
 /// When a field of a built-in type is serialized. Upstream's objects are Go structs, many of whose fields cannot distinguish zero from
 /// unset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: Presence
-pub enum Written {
+pub enum Presence {
     /// Whenever it is set, even to zero, like a Go pointer. All fields of custom resources behave this way.
     Set,
     /// Unless it is 0, false or empty (`omitempty`).
-    // RENAME: OmitEmpty
-    Nonzero,
+    OmitEmpty,
     /// Always. An unset field is zero.
     Always,
     /// Unless it is unset or empty, in which case upstream writes null.
@@ -95,11 +92,11 @@ enum OwnedListType {
 struct NodeData {
     /// The referenced definition, which then supplies everything but the presence, merge settings, default and nullability.
     target: Option<usize>,
-    kind: Kind,
+    kind: ValueType,
     format: Option<Box<str>>,
     fields: HashMap<Box<str>, usize>,
     required: Vec<Box<str>>,
-    written: Written,
+    written: Presence,
     /// The fields that are always serialized.
     always: Vec<(Box<str>, usize)>,
     additional: Option<usize>,
@@ -113,14 +110,14 @@ struct NodeData {
 }
 
 impl NodeData {
-    fn of(kind: Kind) -> Self {
+    fn of(kind: ValueType) -> Self {
         Self {
             target: None,
             kind,
             format: None,
             fields: HashMap::new(),
             required: Vec::new(),
-            written: Written::Set,
+            written: Presence::Set,
             always: Vec::new(),
             additional: None,
             items: None,
@@ -152,7 +149,7 @@ impl Definitions {
         let Some(schemas) = schemas.as_object() else { return definitions };
         // Names first, so that types may refer to each other whatever their order.
         for name in schemas.keys() {
-            let id = definitions.push(NodeData::of(Kind::Any));
+            let id = definitions.push(NodeData::of(ValueType::Any));
             definitions.names.insert(name.clone(), id);
         }
         for (name, schema) in schemas {
@@ -167,22 +164,21 @@ impl Definitions {
 
     /// Reads one schema, such as a custom resource's `openAPIV3Schema`, as the only definition, called `name`.
     pub fn from_schema(name: &str, schema: &Value) -> Self {
-        Self::default().with(name, schema).definitions
+        Self::default().with_root(name, schema).definitions
     }
 
     /// Adds a root schema called `name`, which can refer to these definitions.
-    // RENAME: with_root
-    pub fn with(mut self, name: &str, schema: &Value) -> Rooted {
+    pub fn with_root(mut self, name: &str, schema: &Value) -> RootSchema {
         let mut data = self.read(schema, name);
         data.name = Some(name.into());
         let root = self.push(data);
         self.names.insert(name.to_owned(), root);
-        Rooted { definitions: self, root }
+        RootSchema { definitions: self, root }
     }
 
     /// The root of a type.
-    pub fn node(&self, name: &str) -> Option<Node<'_>> {
-        self.names.get(name).map(|id| Node { definitions: self, id: *id })
+    pub fn node(&self, name: &str) -> Option<SchemaNode<'_>> {
+        self.names.get(name).map(|id| SchemaNode { definitions: self, id: *id })
     }
 
     /// The names of all types, in no order.
@@ -213,11 +209,11 @@ impl Definitions {
     }
 
     /// Sets when a field is serialized. Unknown types and fields are ignored.
-    pub fn set_presence(&mut self, type_name: &str, field: &str, written: Written) {
+    pub fn set_presence(&mut self, type_name: &str, field: &str, written: Presence) {
         let Some(owner) = self.names.get(type_name).copied() else { return };
         let Some(id) = self.nodes[owner].fields.get(field).copied() else { return };
         self.nodes[id].written = written;
-        if written == Written::Always {
+        if written == Presence::Always {
             self.nodes[owner].always.push((field.into(), id));
         }
     }
@@ -260,10 +256,10 @@ impl Definitions {
         }
         // An object without properties, such as RawExtension, accepts any fields.
         let closed = schema.get("additionalProperties") == Some(&Value::Bool(false));
-        if data.kind == Kind::Object && data.fields.is_empty() && data.additional.is_none() && !closed {
+        if data.kind == ValueType::Object && data.fields.is_empty() && data.additional.is_none() && !closed {
             data.preserve_unknown = true;
         }
-        if data.kind == Kind::Any {
+        if data.kind == ValueType::Any {
             data.preserve_unknown = true;
         }
         data
@@ -288,24 +284,24 @@ fn reference(schema: &Value) -> Option<&str> {
     text.rsplit('/').next()
 }
 
-fn read_kind(schema: &Value, name: &str) -> Kind {
+fn read_kind(schema: &Value, name: &str) -> ValueType {
     if name.ends_with(".resource.Quantity") {
-        return Kind::Quantity;
+        return ValueType::Quantity;
     }
     if schema.get("x-kubernetes-int-or-string").is_some_and(|on| *on == Value::Bool(true))
         || schema.get("format").is_some_and(|f| f == "int-or-string")
     {
-        return Kind::IntOrString;
+        return ValueType::IntOrString;
     }
     match schema.get("type").and_then(Value::as_str) {
-        Some("object") => Kind::Object,
-        Some("array") => Kind::Array,
-        Some("string") => Kind::String,
-        Some("integer") => Kind::Integer,
-        Some("number") => Kind::Number,
-        Some("boolean") => Kind::Boolean,
-        _ if schema.get("properties").is_some() => Kind::Object,
-        _ => Kind::Any,
+        Some("object") => ValueType::Object,
+        Some("array") => ValueType::Array,
+        Some("string") => ValueType::String,
+        Some("integer") => ValueType::Integer,
+        Some("number") => ValueType::Number,
+        Some("boolean") => ValueType::Boolean,
+        _ if schema.get("properties").is_some() => ValueType::Object,
+        _ => ValueType::Any,
     }
 }
 
@@ -352,28 +348,26 @@ fn read_strategies(text: &str) -> PatchStrategies {
 
 /// A root schema together with the definitions that it refers to.
 #[derive(Debug)]
-// RENAME: RootSchema
-pub struct Rooted {
+pub struct RootSchema {
     definitions: Definitions,
     root: usize,
 }
 
-impl Rooted {
+impl RootSchema {
     /// The root node.
-    pub fn node(&self) -> Node<'_> {
-        Node { definitions: &self.definitions, id: self.root }
+    pub fn node(&self) -> SchemaNode<'_> {
+        SchemaNode { definitions: &self.definitions, id: self.root }
     }
 }
 
 /// A handle to a node of the schema graph. Cheap to copy.
 #[derive(Clone, Copy, Debug)]
-// RENAME: SchemaNode
-pub struct Node<'a> {
+pub struct SchemaNode<'a> {
     definitions: &'a Definitions,
     id: usize,
 }
 
-impl<'a> Node<'a> {
+impl<'a> SchemaNode<'a> {
     fn at(self, id: usize) -> Self {
         Self { definitions: self.definitions, id }
     }
@@ -402,7 +396,7 @@ impl<'a> Node<'a> {
     }
 
     /// The type of the value.
-    pub fn kind(self) -> Kind {
+    pub fn kind(self) -> ValueType {
         self.resolved().kind
     }
 
@@ -432,20 +426,17 @@ impl<'a> Node<'a> {
     }
 
     /// When the field is serialized.
-    // RENAME: presence
-    pub fn written(self) -> Written {
+    pub fn presence(self) -> Presence {
         self.data().written
     }
 
     /// The fields of an object that are always serialized.
-    // RENAME: always_present_fields
-    pub fn always(self) -> impl Iterator<Item = (&'a str, Self)> {
+    pub fn always_present_fields(self) -> impl Iterator<Item = (&'a str, Self)> {
         self.resolved().always.iter().map(move |(name, id)| (&**name, self.at(*id)))
     }
 
     /// The type of the values of a map.
-    // RENAME: additional_properties
-    pub fn additional(self) -> Option<Self> {
+    pub fn additional_properties(self) -> Option<Self> {
         self.resolved().additional.map(|id| self.at(id))
     }
 

@@ -8,19 +8,19 @@ use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD};
 use serde_json::{Map, Value};
 use tricorn_meta::{GroupVersionKind, Quantity, Timestamp};
 
-use crate::node::{Kind, Node, Written};
+use crate::node::{Presence, SchemaNode, ValueType};
 use crate::{Resource, catalog};
 
 /// Normalizes an object. Idempotent.
-pub fn normalize(node: Node<'_>, value: &mut Value) {
+pub fn normalize(node: SchemaNode<'_>, value: &mut Value) {
     match value {
-        Value::Object(map) if node.kind() == Kind::Object => normalize_object(node, map),
+        Value::Object(map) if node.kind() == ValueType::Object => normalize_object(node, map),
         Value::Array(list) => {
             if let Some(of) = node.items() {
                 list.iter_mut().for_each(|item| normalize_element(of, item));
             }
         }
-        Value::String(_) | Value::Number(_) if node.kind() == Kind::Quantity => {
+        Value::String(_) | Value::Number(_) if node.kind() == ValueType::Quantity => {
             if let Some(quantity) = parse_quantity(value) {
                 *value = quantity.to_string().into();
             }
@@ -94,15 +94,15 @@ fn is_canonical_base64(text: &str) -> bool {
 }
 
 /// Normalizes a list item or map value. Null becomes the zero value.
-fn normalize_element(node: Node<'_>, value: &mut Value) {
+fn normalize_element(node: SchemaNode<'_>, value: &mut Value) {
     if value.is_null() { *value = zero(node) } else { normalize(node, value) }
 }
 
-fn normalize_object(node: Node<'_>, map: &mut Map<String, Value>) {
+fn normalize_object(node: SchemaNode<'_>, map: &mut Map<String, Value>) {
     if node.preserve_unknown() {
         return;
     }
-    if let Some(of) = node.additional() {
+    if let Some(of) = node.additional_properties() {
         if !map.keys().is_sorted() {
             map.sort_keys();
         }
@@ -116,7 +116,7 @@ fn normalize_object(node: Node<'_>, map: &mut Map<String, Value>) {
         }
         !is_omitted(of, value)
     });
-    for (name, of) in node.always() {
+    for (name, of) in node.always_present_fields() {
         if !map.contains_key(name) {
             map.insert(name.to_owned(), zero(of));
         }
@@ -124,18 +124,18 @@ fn normalize_object(node: Node<'_>, map: &mut Map<String, Value>) {
 }
 
 /// Whether Go would omit this field. An empty struct is kept, because it can be meaningful: `emptyDir: {}`.
-fn is_omitted(node: Node<'_>, value: &Value) -> bool {
-    match (value, node.written()) {
-        (Value::Null, _) => node.kind() != Kind::Any,
-        (Value::Array(list), Written::Nonzero | Written::NullIfEmpty) => list.is_empty(),
-        (Value::Object(map), Written::Nonzero | Written::NullIfEmpty) => map.is_empty() && node.additional().is_some(),
-        (scalar, Written::Nonzero) => *scalar == "" || *scalar == 0 || *scalar == false,
+fn is_omitted(node: SchemaNode<'_>, value: &Value) -> bool {
+    match (value, node.presence()) {
+        (Value::Null, _) => node.kind() != ValueType::Any,
+        (Value::Array(list), Presence::OmitEmpty | Presence::NullIfEmpty) => list.is_empty(),
+        (Value::Object(map), Presence::OmitEmpty | Presence::NullIfEmpty) => map.is_empty() && node.additional_properties().is_some(),
+        (scalar, Presence::OmitEmpty) => *scalar == "" || *scalar == 0 || *scalar == false,
         _ => false,
     }
 }
 
-fn is_resource_list(owner: Node<'_>, field: Node<'_>) -> bool {
-    field.additional().is_some_and(|of| of.kind() == Kind::Quantity)
+fn is_resource_list(owner: SchemaNode<'_>, field: SchemaNode<'_>) -> bool {
+    field.additional_properties().is_some_and(|of| of.kind() == ValueType::Quantity)
         && owner.type_name().is_some_and(|name| name.starts_with("io.k8s.api.core."))
 }
 
@@ -149,24 +149,26 @@ fn round_up_to_milli(amount: &mut Value) {
 }
 
 /// The zero value of a type.
-pub(crate) fn zero(node: Node<'_>) -> Value {
+pub(crate) fn zero(node: SchemaNode<'_>) -> Value {
     match node.kind() {
-        Kind::Object => node.always().map(|(name, of)| (name, zero(of))).collect(),
-        Kind::Array => Value::Array(Vec::new()),
-        Kind::String if node.format() != Some("date-time") => "".into(),
-        Kind::Integer | Kind::Number | Kind::IntOrString => 0.into(),
-        Kind::Boolean => false.into(),
-        Kind::Quantity => "0".into(),
-        Kind::String | Kind::Any => Value::Null,
+        ValueType::Object => node.always_present_fields().map(|(name, of)| (name, zero(of))).collect(),
+        ValueType::Array => Value::Array(Vec::new()),
+        ValueType::String if node.format() != Some("date-time") => "".into(),
+        ValueType::Integer | ValueType::Number | ValueType::IntOrString => 0.into(),
+        ValueType::Boolean => false.into(),
+        ValueType::Quantity => "0".into(),
+        ValueType::String | ValueType::Any => Value::Null,
     }
 }
 
 /// The empty object of a type, whose fields no manager owns: its zero value, plus the lists that upstream serializes as null.
-pub fn zero_object(node: Node<'_>) -> Value {
-    if node.kind() != Kind::Object {
+pub fn zero_object(node: SchemaNode<'_>) -> Value {
+    if node.kind() != ValueType::Object {
         return zero(node);
     }
-    let is_there = |of: &Node<'_>| of.written() == Written::Always || (of.written() == Written::NullIfEmpty && of.kind() == Kind::Array);
+    let is_there = |of: &SchemaNode<'_>| {
+        of.presence() == Presence::Always || (of.presence() == Presence::NullIfEmpty && of.kind() == ValueType::Array)
+    };
     node.field_names().filter_map(|name| Some((name, zero_object(node.field(name).filter(is_there)?)))).collect()
 }
 
@@ -178,7 +180,7 @@ mod tests {
     use proptest::prelude::*;
     use serde_json::json;
 
-    fn pod() -> Node<'static> {
+    fn pod() -> SchemaNode<'static> {
         catalog().resource("", "v1", "pods").and_then(Resource::schema).unwrap()
     }
 

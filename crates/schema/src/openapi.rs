@@ -7,8 +7,8 @@ mod custom;
 mod non_resource_paths;
 mod paths;
 
-pub use custom::Custom;
-pub use non_resource_paths::KEY_SET;
+pub use custom::CustomResourceVersion;
+pub use non_resource_paths::JWKS_MEDIA_TYPE;
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -18,7 +18,7 @@ use serde_json::{Map, Value, json};
 use tricorn_meta::{GroupVersionKind, gvk};
 
 use crate::catalog::{FIELDS_TABLE, MERGE_TABLE, Resource, catalog, table_rows};
-use crate::{Kind, Node, Written};
+use crate::{Presence, SchemaNode, ValueType};
 use non_resource_paths::non_resource_paths;
 use paths::{OpenApiVersion, add_paths};
 
@@ -32,8 +32,7 @@ const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
 const QUANTITY: &str = "io.k8s.apimachinery.pkg.api.resource.Quantity";
 
 /// All built-in schemas with their descriptions, by name. Each call decompresses them, so reuse the result.
-// RENAME: definitions_with_descriptions
-pub fn described_definitions() -> Map<String, Value> {
+pub fn definitions_with_descriptions() -> Map<String, Value> {
     let packed: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/described.json.deflate"));
     let mut text = Vec::new();
     // The build script wrote this data. A failure would give an empty document and fail the tests below.
@@ -121,7 +120,7 @@ fn add_enums(definitions: &mut Map<String, Value>) {
         // OpenAPI v2 has no `oneOf`, so such types become untyped.
         definition.shift_remove("oneOf");
         let name_is_optional =
-            name.starts_with("io.k8s.api.core.") && field_of(name, "name").is_some_and(|of| of.written() == Written::Nonzero);
+            name.starts_with("io.k8s.api.core.") && field_of(name, "name").is_some_and(|of| of.presence() == Presence::OmitEmpty);
         let Some(Value::Array(required)) = definition.get_mut("required") else { continue };
         required.retain(|field| field != "metadata" && !(field == "name" && name_is_optional));
         if required.is_empty() {
@@ -139,7 +138,7 @@ fn add_extras(name: &str, definition: &mut Value, is_wanted: fn(&str) -> bool) {
     }
 }
 
-fn field_of(type_name: &str, field: &str) -> Option<Node<'static>> {
+fn field_of(type_name: &str, field: &str) -> Option<SchemaNode<'static>> {
     crate::definitions().node(type_name)?.field(field)
 }
 
@@ -164,22 +163,22 @@ fn with_defaults(name: &str, mut definition: Value) -> Value {
 }
 
 /// The implicit default of a field that is always serialized.
-fn field_zero(of: Node<'_>) -> Option<Value> {
-    match (of.written(), of.kind()) {
-        (Written::Always, Kind::Object) => Some(json!({})),
-        (Written::Always, Kind::String | Kind::Integer | Kind::Boolean) => Some(crate::normalization::zero(of)),
+fn field_zero(of: SchemaNode<'_>) -> Option<Value> {
+    match (of.presence(), of.kind()) {
+        (Presence::Always, ValueType::Object) => Some(json!({})),
+        (Presence::Always, ValueType::String | ValueType::Integer | ValueType::Boolean) => Some(crate::normalization::zero(of)),
         _ => None,
     }
 }
 
 /// Adds the implicit default of list items and map values. Types with custom serialization, such as quantities and bytes, have none.
-fn add_element_defaults(of: Node<'_>, schema: &mut Value) {
-    for (key, part) in [("items", of.items()), ("additionalProperties", of.additional())] {
+fn add_element_defaults(of: SchemaNode<'_>, schema: &mut Value) {
+    for (key, part) in [("items", of.items()), ("additionalProperties", of.additional_properties())] {
         let (Some(part), Some(schema)) = (part, schema.get_mut(key)) else { continue };
         match part.kind() {
-            Kind::Object if part.has_fields() => schema["default"] = json!({}),
-            Kind::String if part.format().is_none() => schema["default"] = "".into(),
-            Kind::Integer => schema["default"] = 0.into(),
+            ValueType::Object if part.has_fields() => schema["default"] = json!({}),
+            ValueType::String if part.format().is_none() => schema["default"] = "".into(),
+            ValueType::Integer => schema["default"] = 0.into(),
             _ => add_element_defaults(part, schema),
         }
     }
@@ -232,8 +231,7 @@ pub fn v3_roots<'a>(resources: impl Iterator<Item = &'a Resource>) -> BTreeSet<S
 }
 
 /// Whether a resource is described in the v3 document of `root`.
-// RENAME: is_in_document
-pub fn is_under(root: &str, resource: &Resource) -> bool {
+pub fn is_in_document(root: &str, resource: &Resource) -> bool {
     let api_version = root.strip_prefix(if resource.group.is_empty() { "api/" } else { "apis/" });
     api_version.map(gvk::split_api_version) == Some((&resource.group, &resource.version))
 }
@@ -243,12 +241,12 @@ pub fn v3<'a>(
     root: &str,
     definitions: &Map<String, Value>,
     resources: impl Iterator<Item = &'a Resource>,
-    customs: &[Custom<'_>],
+    customs: &[CustomResourceVersion<'_>],
 ) -> Value {
     let (mut paths, resources) = (Map::new(), Vec::from_iter(resources));
     let mut wanted = BTreeSet::new();
     non_resource_paths(&resources).iter().filter(|page| page.path == root).for_each(|page| page.add(&mut paths, OpenApiVersion::V3));
-    for resource in resources.iter().filter(|one| is_under(root, one)) {
+    for resource in resources.iter().filter(|one| is_in_document(root, one)) {
         add_paths(&mut paths, resource, OpenApiVersion::V3);
     }
     paths.values().for_each(|path| collect_references(path, &mut |name| wanted.extend([name.to_owned()])));
@@ -270,7 +268,11 @@ pub fn v3<'a>(
 }
 
 /// The v2 document of the whole API.
-pub fn v2<'a>(definitions: &Map<String, Value>, resources: impl Iterator<Item = &'a Resource>, customs: &[Custom<'_>]) -> Value {
+pub fn v2<'a>(
+    definitions: &Map<String, Value>,
+    resources: impl Iterator<Item = &'a Resource>,
+    customs: &[CustomResourceVersion<'_>],
+) -> Value {
     let (mut paths, resources) = (Map::new(), Vec::from_iter(resources));
     non_resource_paths(&resources).iter().for_each(|page| page.add(&mut paths, OpenApiVersion::V2));
     for resource in resources {
@@ -363,7 +365,7 @@ mod tests {
 
     #[test]
     fn every_reference_resolves() {
-        let definitions = described_definitions();
+        let definitions = definitions_with_descriptions();
         for root in v3_roots(catalog().resources()) {
             let document = v3(&root, &definitions, catalog().resources(), &[]);
             assert!(document["paths"][format!("/{root}/")]["get"].is_object(), "{root}");
@@ -377,7 +379,7 @@ mod tests {
 
     #[test]
     fn every_row_of_the_extras_table_names_a_field() {
-        let definitions = described_definitions();
+        let definitions = definitions_with_descriptions();
         for (name, field, rest) in table_rows(EXTRAS_TABLE) {
             let schema = if field == "." { &definitions[name] } else { &definitions[name]["properties"][field] };
             assert!(schema.get("type").or(schema.get("$ref")).is_some(), "{name} {field}");
@@ -387,7 +389,7 @@ mod tests {
 
     #[test]
     fn documents_have_what_kubectl_needs() {
-        let definitions = described_definitions();
+        let definitions = definitions_with_descriptions();
         let apps = v3("apis/apps/v1", &definitions, catalog().resources(), &[]);
         let patch = &apps["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
         assert_eq!(patch["x-kubernetes-group-version-kind"]["kind"], "Deployment");

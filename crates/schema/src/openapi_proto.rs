@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn the_whole_document_is_written() {
-        let definitions = crate::openapi::described_definitions();
+        let definitions = crate::openapi::definitions_with_descriptions();
         let document = crate::openapi::v2(&definitions, crate::catalog().resources(), &[]);
         let bytes = encode(&document);
         assert!(bytes.len() > 500_000, "{}", bytes.len());

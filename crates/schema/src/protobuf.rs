@@ -66,8 +66,7 @@ pub fn encode_raw(object: &Value) -> Result<Vec<u8>, EncodeError> {
 }
 
 /// Wraps a raw message in the envelope, which makes it a complete body.
-// RENAME: wrap_in_envelope
-pub fn seal(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
+pub fn wrap_in_envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
     envelope::wrap(api_version, kind, raw)
 }
 
@@ -76,8 +75,7 @@ pub fn seal(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
 ///
 /// # Errors
 /// `metadata` is not a valid ListMeta.
-// RENAME: list_prefix_and_suffix
-pub fn around_items(
+pub fn list_prefix_and_suffix(
     api_version: &str,
     kind: &str,
     metadata: &Value,
@@ -97,8 +95,7 @@ pub fn around_items(
 }
 
 /// Appends the header of a list item whose raw message has `length` bytes.
-// RENAME: write_item_header
-pub fn open_item(length: usize, out: &mut Vec<u8>) {
+pub fn write_item_header(length: usize, out: &mut Vec<u8>) {
     Writer::new(out).length_prefix(2, length);
 }
 

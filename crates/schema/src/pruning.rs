@@ -3,17 +3,17 @@
 use serde_json::{Map, Value};
 
 use crate::lazy_path::LazyPath;
-use crate::node::{Kind, Node, Written};
+use crate::node::{Presence, SchemaNode, ValueType};
 
 /// Removes unknown fields and nulls. Returns the paths of the unknown fields.
-pub fn prune(node: Node<'_>, value: &mut Value) -> Vec<String> {
+pub fn prune(node: SchemaNode<'_>, value: &mut Value) -> Vec<String> {
     let mut unknown = UnknownFields::default();
     prune_at(node, value, &LazyPath::Root, &mut unknown);
     unknown.paths
 }
 
 /// Removes unknown fields but keeps nulls, for callers that reject them.
-pub fn prune_unknown(node: Node<'_>, value: &mut Value) {
+pub fn prune_unknown(node: SchemaNode<'_>, value: &mut Value) {
     prune_at(node, value, &LazyPath::Root, &mut UnknownFields { keeps_nulls: true, ..UnknownFields::default() });
 }
 
@@ -38,9 +38,9 @@ impl UnknownFields {
     }
 }
 
-fn prune_at(node: Node<'_>, value: &mut Value, location: &LazyPath<'_>, unknown: &mut UnknownFields) {
+fn prune_at(node: SchemaNode<'_>, value: &mut Value, location: &LazyPath<'_>, unknown: &mut UnknownFields) {
     match value {
-        Value::Object(map) if node.kind() == Kind::Object => {
+        Value::Object(map) if node.kind() == ValueType::Object => {
             prune_object(node, map, location, unknown);
         }
         Value::Array(items) if node.items().is_some() || !node.preserve_unknown() => {
@@ -64,7 +64,7 @@ fn prune_all_fields(value: &mut Value, location: &LazyPath<'_>, unknown: &mut Un
     }
 }
 
-fn prune_object(node: Node<'_>, map: &mut Map<String, Value>, location: &LazyPath<'_>, unknown: &mut UnknownFields) {
+fn prune_object(node: SchemaNode<'_>, map: &mut Map<String, Value>, location: &LazyPath<'_>, unknown: &mut UnknownFields) {
     let keeps = node.preserve_unknown();
     map.retain(|key, value| {
         let Some((inner, of)) = location.enter(node, key) else {
@@ -74,11 +74,15 @@ fn prune_object(node: Node<'_>, map: &mut Map<String, Value>, location: &LazyPat
             return keeps;
         };
         // Null is valid for built-in types that hold any JSON. In a map with a default, it stays until defaulting replaces it.
-        let may_be_null = || of.nullable() || (of.kind() == Kind::Any && of.type_name().is_some());
-        if value.is_null() && !unknown.keeps_nulls && !may_be_null() && node.additional().is_none_or(|of| of.default_value().is_none()) {
+        let may_be_null = || of.nullable() || (of.kind() == ValueType::Any && of.type_name().is_some());
+        if value.is_null()
+            && !unknown.keeps_nulls
+            && !may_be_null()
+            && node.additional_properties().is_none_or(|of| of.default_value().is_none())
+        {
             // A map in a built-in type keeps the key: `name:` in YAML decodes to an empty string.
             *value = crate::normalization::zero(of);
-            return node.written() != Written::Set && node.additional().is_some();
+            return node.presence() != Presence::Set && node.additional_properties().is_some();
         }
         prune_at(of, value, &inner, unknown);
         true
@@ -91,7 +95,7 @@ mod tests {
     use crate::catalog::catalog;
     use serde_json::json;
 
-    fn deployment() -> Node<'static> {
+    fn deployment() -> SchemaNode<'static> {
         let found = catalog().resource("apps", "v1", "deployments").and_then(|r| r.schema());
         let Some(node) = found else { panic!("deployments") };
         node

@@ -8,8 +8,8 @@ use serde_json::Value;
 use tricorn_meta::{Quantity, Timestamp, json};
 
 pub use qos::qos_class;
-pub use resource_list::{Amounts, add, amounts, containers_total, pod_total};
-pub use scope::matches;
+pub use resource_list::{ResourceList, add, containers_total, parse_resource_list, pod_total};
+pub use scope::matches_scopes;
 
 /// Core resources that have a quota name without the `count/` prefix.
 const LEGACY_COUNT_NAMES: [&str; 7] =
@@ -22,8 +22,7 @@ const STORAGE_CLASS_INFIX: &str = ".storageclass.storage.k8s.io/";
 const COMPUTE_RESOURCES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 
 /// The API resource (group and plural) whose objects count toward a quota name; `None` if there is none.
-// RENAME: resource_for_quota_name
-pub fn counted_in(name: &str) -> Option<(&str, &str)> {
+pub fn resource_for_quota_name(name: &str) -> Option<(&str, &str)> {
     if let Some(resource) = name.strip_prefix("count/") {
         let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
         return Some((group, plural));
@@ -63,8 +62,8 @@ fn count_quantity(number: usize) -> Quantity {
 
 /// The usage of one object by quota name; empty for null. A pod whose deletion grace period ended before `now` counts like a terminated
 /// pod.
-pub fn usage(group: &str, plural: &str, object: &Value, now: Option<Timestamp>) -> Amounts {
-    let mut usage = Amounts::new();
+pub fn usage(group: &str, plural: &str, object: &Value, now: Option<Timestamp>) -> ResourceList {
+    let mut usage = ResourceList::new();
     if object.is_null() {
         return usage;
     }
@@ -91,18 +90,17 @@ fn is_terminal(pod: &Value) -> bool {
 }
 
 /// When a deleted pod stops counting, even if its kubelet has not confirmed the deletion.
-// RENAME: grace_period_end
-pub fn overdue_at(pod: &Value) -> Option<Timestamp> {
+pub fn grace_period_end(pod: &Value) -> Option<Timestamp> {
     let deleted = Timestamp::parse(json::text(pod, "metadata.deletionTimestamp"))?;
     Some(deleted.plus_seconds(json::int(pod, "metadata.deletionGracePeriodSeconds")?))
 }
 
 fn is_overdue(pod: &Value, now: Option<Timestamp>) -> bool {
-    now.is_some_and(|now| overdue_at(pod).is_some_and(|at| at < now))
+    now.is_some_and(|now| grace_period_end(pod).is_some_and(|at| at < now))
 }
 
 /// Adds requests and limits under their quota names.
-fn add_compute_usage(requests: &Amounts, limits: &Amounts, usage: &mut Amounts) {
+fn add_compute_usage(requests: &ResourceList, limits: &ResourceList, usage: &mut ResourceList) {
     for (name, amount) in requests {
         let is_compute = COMPUTE_RESOURCES.contains(&name.as_str()) || name.starts_with("hugepages-");
         if is_compute {
@@ -120,14 +118,17 @@ fn add_compute_usage(requests: &Amounts, limits: &Amounts, usage: &mut Amounts) 
 }
 
 /// The requests and limits of a container or pod spec `of`, by quota name.
-// RENAME: compute_resource_usage
-pub fn computed(of: &Value) -> Amounts {
-    let mut usage = Amounts::new();
-    add_compute_usage(&amounts(of.pointer("/resources/requests")), &amounts(of.pointer("/resources/limits")), &mut usage);
+pub fn compute_resource_usage(of: &Value) -> ResourceList {
+    let mut usage = ResourceList::new();
+    add_compute_usage(
+        &parse_resource_list(of.pointer("/resources/requests")),
+        &parse_resource_list(of.pointer("/resources/limits")),
+        &mut usage,
+    );
     usage
 }
 
-fn add_service_usage(service: &Value, usage: &mut Amounts) {
+fn add_service_usage(service: &Value, usage: &mut ResourceList) {
     let ports = json::list(service, "spec.ports");
     let allocates = service.pointer("/spec/allocateLoadBalancerNodePorts").and_then(Value::as_bool).unwrap_or(true);
     let with_node_port = || ports.iter().filter(|p| p.get("nodePort").and_then(Value::as_u64).is_some_and(|n| n != 0)).count();
@@ -142,11 +143,11 @@ fn add_service_usage(service: &Value, usage: &mut Amounts) {
     usage.insert("services.loadbalancers".into(), count_quantity(usize::from(kind == "LoadBalancer")));
 }
 
-fn add_claim_usage(claim: &Value, usage: &mut Amounts) {
+fn add_claim_usage(claim: &Value, usage: &mut ResourceList) {
     const BETA_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
     let annotated = claim.pointer("/metadata/annotations").and_then(|a| a.get(BETA_CLASS_ANNOTATION));
     let class = annotated.or_else(|| claim.pointer("/spec/storageClassName")).and_then(Value::as_str).unwrap_or_default();
-    let of = |path: &str| amounts(claim.pointer(path)).get("storage").copied();
+    let of = |path: &str| parse_resource_list(claim.pointer(path)).get("storage").copied();
     // During a resize, the allocated size counts if it exceeds the request.
     let storage = of("/spec/resources/requests").map(|requested| match of("/status/allocatedResources") {
         Some(has) if has > requested => has,

@@ -3,18 +3,19 @@
 
 use serde_json::{Map, Value, json};
 use tricorn_meta::Timestamp;
-use tricorn_schema::{Kind, Node, Resource, catalog, columns, defaults, fields, kinds, mismatch, prune};
+use tricorn_schema::{Resource, SchemaNode, ValueType, catalog, columns, defaults, fields, find_type_mismatch, kinds, prune};
 
 /// An object with every nested struct of its type up to `depth`, and no scalar values.
-fn skeleton(node: Node<'_>, depth: usize) -> Value {
+fn skeleton(node: SchemaNode<'_>, depth: usize) -> Value {
     match node.kind() {
-        Kind::Object if depth > 0 => {
-            let inner = |name: &str| node.field(name).filter(|f| matches!(f.kind(), Kind::Object | Kind::Array) && !f.preserve_unknown());
+        ValueType::Object if depth > 0 => {
+            let inner =
+                |name: &str| node.field(name).filter(|f| matches!(f.kind(), ValueType::Object | ValueType::Array) && !f.preserve_unknown());
             let filled: Map<String, Value> =
                 node.field_names().filter_map(|name| Some((name.to_owned(), skeleton(inner(name)?, depth - 1)))).collect();
             Value::Object(filled)
         }
-        Kind::Array => match node.items().filter(|i| i.kind() == Kind::Object && depth > 0) {
+        ValueType::Array => match node.items().filter(|i| i.kind() == ValueType::Object && depth > 0) {
             Some(of) => json!([skeleton(of, depth - 1)]),
             None => json!([]),
         },
@@ -40,11 +41,11 @@ fn defaults_match_the_schema_and_are_idempotent() {
     for resource in catalog().resources() {
         let (Some(mut object), Some(node)) = (whole(resource), resource.schema()) else { continue };
         let (group, kind) = (resource.group.as_str(), resource.kind.as_str());
-        defaults::default(group, kind, &mut object);
+        defaults::apply_defaults(group, kind, &mut object);
         assert_eq!(prune(node, &mut object.clone()), Vec::<String>::new(), "{group}/{kind}");
-        assert_eq!(mismatch(node, &object), None, "{group}/{kind}");
+        assert_eq!(find_type_mismatch(node, &object), None, "{group}/{kind}");
         let once = object.clone();
-        defaults::default(group, kind, &mut object);
+        defaults::apply_defaults(group, kind, &mut object);
         assert_eq!(object, once, "{group}/{kind}");
         seen += 1;
     }
@@ -56,7 +57,7 @@ fn every_kind_can_be_prepared_validated_and_printed() {
     for resource in catalog().resources() {
         let Some(mut object) = whole(resource) else { continue };
         let (group, kind) = (resource.group.as_str(), resource.kind.as_str());
-        defaults::default(group, kind, &mut object);
+        defaults::apply_defaults(group, kind, &mut object);
         kinds::prepare_for_create(group, kind, &mut object);
         kinds::validate_create(group, kind, resource.namespaced, &object);
         let mut new = object.clone();
@@ -69,7 +70,7 @@ fn every_kind_can_be_prepared_validated_and_printed() {
             table["rows"][0]["cells"].as_array().map(Vec::len),
             "{group}/{kind}"
         );
-        for field in fields::supported(group, kind) {
+        for field in fields::selectable_fields(group, kind) {
             assert!(
                 fields::value(group, kind, field, |path| tricorn_meta::json::get(&object, path).cloned().unwrap_or_default()).is_some(),
                 "{group}/{kind} {field}"
@@ -80,19 +81,19 @@ fn every_kind_can_be_prepared_validated_and_printed() {
 }
 
 /// An object with every field of its type up to `depth`, and `value` in every leaf.
-fn filled(node: Node<'_>, depth: usize, value: &Value) -> Value {
+fn filled(node: SchemaNode<'_>, depth: usize, value: &Value) -> Value {
     match node.kind() {
-        Kind::Object if depth > 0 => {
+        ValueType::Object if depth > 0 => {
             let fields = node.field_names().filter_map(|name| Some((name.to_owned(), filled(node.field(name)?, depth - 1, value))));
             let mut map: Map<String, Value> = fields.collect();
-            if let Some(of) = node.additional() {
+            if let Some(of) = node.additional_properties() {
                 for key in ["cpu", "hugepages-2Mi", "a b", ""] {
                     map.insert(key.to_owned(), filled(of, depth - 1, value));
                 }
             }
             Value::Object(map)
         }
-        Kind::Array if depth > 0 => match node.items() {
+        ValueType::Array if depth > 0 => match node.items() {
             Some(of) => {
                 let item = filled(of, depth - 1, value);
                 json!([item, item])

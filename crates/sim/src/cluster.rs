@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
-use tricorn_store::{Bootstrap, End, Host, InitialMember, PeerListen, Store, StoreConfig};
+use tricorn_store::{Bootstrap, Host, InitialMember, PeerListen, StopReason, Store, StoreConfig};
 
 /// How long a client waits for a response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(9);
@@ -228,7 +228,7 @@ impl Cluster {
             return Ok(());
         }
         let host = Host::new(self.rng.lock().next_u64());
-        host.set_dither(self.plan.yield_per_mille);
+        host.set_yield_rate(self.plan.yield_per_mille);
         host.set_disk_ms(*self.disk_ms.lock());
         if let Some(slot) = self.slots.lock().get_mut(member) {
             slot.host = Some(host.clone());
@@ -278,13 +278,13 @@ impl Cluster {
     fn supervise(self: Arc<Self>, member: usize, store: Store) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             match store.failure().await {
-                End::Removed => {
+                StopReason::Removed => {
                     self.checker.trace.note(&format!("s{member} stopped: removed from the cluster"));
                     self.checker
                         .check(self.has_left(member), "only removed members stop as removed", || format!("s{member} is still a member"));
                     self.retire(member);
                 }
-                End::Damaged(_) => {
+                StopReason::Damaged(_) => {
                     self.checker.trace.note(&format!("s{member} stopped: corruption detected"));
                     self.crash(member);
                     let after = self.rng.lock().ms(0, 2000);
@@ -293,8 +293,10 @@ impl Cluster {
                         bring_up(&self, member).await;
                     });
                 }
-                End::Disowned(why) => self.checker.check(false, "no member with an intact disk diverges", || format!("s{member}: {why}")),
-                End::Broken(_) | End::Panicked => {}
+                StopReason::Diverged(why) => {
+                    self.checker.check(false, "no member with an intact disk diverges", || format!("s{member}: {why}"))
+                }
+                StopReason::Broken(_) | StopReason::Panicked => {}
             }
         })
     }

@@ -10,7 +10,7 @@ use std::io;
 use std::sync::Arc;
 use tricorn_mvcc::{Change, Cursor, Error, Result, Table, View};
 use tricorn_proto::peer;
-use tricorn_store::{Disk, Engine, MemoryDisk, Purpose, Steps};
+use tricorn_store::{Disk, Engine, MemoryDisk, Purpose, ScrubSteps};
 
 /// The error text for corrupt data.
 const CORRUPTION_ERROR: &str = "simulated: block checksum mismatch";
@@ -340,7 +340,7 @@ impl Engine for SimEngine {
         self.engine.flush()
     }
 
-    fn scrub(&self) -> Steps {
+    fn scrub(&self) -> ScrubSteps {
         Box::new(self.disk.is_engine_corrupt(&self.name).then(|| Err(corruption_error())).into_iter())
     }
 }

@@ -48,7 +48,7 @@ pub struct SimLink {
 }
 
 fn error(unsent: bool, late: bool, reason: &str) -> LinkError {
-    LinkError { unsent, late, reason: format!("simulated: {reason}") }
+    LinkError { unsent, timed_out: late, reason: format!("simulated: {reason}") }
 }
 
 type Rpc<T> = Arc<dyn Fn(Arc<Handler>) -> BoxFuture<'static, T> + Send + Sync>;

@@ -7,7 +7,7 @@ use prost::Message;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
-use tricorn_mvcc::{LeaseChange, Machine, Pending, Place, Reader, Span};
+use tricorn_mvcc::{LeaseChange, LogPosition, Machine, PendingWrites, Reader, Span};
 use tricorn_proto::etcdserverpb::request_op::Request;
 use tricorn_proto::mvccpb::{Event, KeyValue, event::EventType};
 use tricorn_proto::peer;
@@ -219,10 +219,10 @@ impl Model {
                     Some(Op::Group(group)) => {
                         for command in group.commands {
                             let command = peer::Command::decode(command).map_err(|error| error.to_string())?;
-                            self.run(&command, Place { term, index }, now_ms)?;
+                            self.run(&command, LogPosition { term, index }, now_ms)?;
                         }
                     }
-                    _ => self.run(&command, Place { term, index }, now_ms)?,
+                    _ => self.run(&command, LogPosition { term, index }, now_ms)?,
                 }
             }
         }
@@ -231,13 +231,13 @@ impl Model {
         Ok(())
     }
 
-    fn run(&mut self, command: &peer::Command, place: Place, now_ms: u64) -> Result<(), String> {
+    fn run(&mut self, command: &peer::Command, place: LogPosition, now_ms: u64) -> Result<(), String> {
         let put = value_of(command.op.as_ref());
         let found = put.as_ref().and_then(|(key, _)| self.key_at(key, i64::MAX)).map_or(0, |kv| kv.mod_revision);
         let before = self.machine.revision();
         let engine = self.engine.clone();
         let view = engine.view().map_err(|error| error.to_string())?;
-        let mut pending = Pending::new(view.as_ref());
+        let mut pending = PendingWrites::new(view.as_ref());
         let applied = self.machine.apply(&mut pending, command, place);
         pending.store(|changes| engine.write(changes, true)).map_err(|error| error.to_string())?;
         for event in &applied.events {
@@ -249,7 +249,7 @@ impl Model {
             self.events.insert(applied.revision, applied.events);
         }
         if let Some((_, value)) = put {
-            let revision = if applied.answer.is_ok() && applied.revision > before { applied.revision } else { 0 };
+            let revision = if applied.result.is_ok() && applied.revision > before { applied.revision } else { 0 };
             self.written.entry(value).or_default().push(Written { index: place.index, term: place.term, revision, found });
         }
         for change in applied.leases {
@@ -260,7 +260,7 @@ impl Model {
                     self.trace_lines.push(format!("lease {id:x} ended, expired {expired}, by entry {}", place.index));
                 }
                 LeaseChange::Granted(lease) => self.trace_lines.push(format!("lease {:x} granted for {} s", lease.id, lease.granted)),
-                LeaseChange::Marked(lease) => {
+                LeaseChange::Checkpointed(lease) => {
                     self.trace_lines.push(format!("lease {:x} checkpointed with {} s", lease.id, lease.remaining))
                 }
             }

@@ -25,14 +25,13 @@ pub struct RocksOptions {
     /// Total memtable size that triggers a flush. Each disk adds a random jitter of up to an eighth.
     pub write_buffer_bytes: usize,
     /// For a store behind a watch cache: uses less memory while the state is small and rarely read, and favours writes over range reads.
-    // RENAME: low_memory
-    pub is_thrifty: bool,
+    pub low_memory: bool,
 }
 
 impl Default for RocksOptions {
     fn default() -> Self {
         // Memtables small enough that the CPU caches hold most of what a write touches.
-        Self { cache_bytes: 256 << 20, write_buffer_bytes: 16 << 20, is_thrifty: false }
+        Self { cache_bytes: 256 << 20, write_buffer_bytes: 16 << 20, low_memory: false }
     }
 }
 

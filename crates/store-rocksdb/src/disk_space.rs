@@ -7,7 +7,7 @@ use std::io;
 use std::time::Duration;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tricorn_mvcc::Table;
-use tricorn_store::engine::space::Space;
+use tricorn_store::engine::space::DiskSpace;
 
 /// How often free space is checked during a defragmentation.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Free space minus the reserve and the largest automatic compaction, which rewrites a whole history column family before deleting any of
 /// it.
 pub(super) fn headroom(db: &DB) -> u64 {
-    let Some(spare) = Space::of(db.path()).map(Space::spare) else { return u64::MAX };
+    let Some(spare) = DiskSpace::of(db.path()).map(DiskSpace::available) else { return u64::MAX };
     let largest = [Table::OLD, Table::LOG].into_iter().filter_map(|table| cf_property(db, table, SST_BYTES_PROPERTY)).max().unwrap_or(0);
     // That compaction may already be running.
     let transient_bytes = if (1..=largest).contains(&spare) { transient_bytes(db) } else { 0 };
@@ -34,15 +34,15 @@ fn transient_bytes(db: &DB) -> u64 {
 /// and half of what was free at the start.
 pub(super) fn with_space_guard(db: &DB, compactions: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     let (done, mut is_done) = oneshot::channel::<()>();
-    let min_free_bytes = Space::of(db.path()).map_or(0, |space| (space.reserve() / 4).min(space.free / 2));
+    let min_free_bytes = DiskSpace::of(db.path()).map_or(0, |space| (space.reserve() / 4).min(space.free / 2));
     let watch = move || {
         while is_done.try_recv() == Err(TryRecvError::Empty) {
-            if Space::of(db.path()).is_some_and(|space| space.free < min_free_bytes) {
+            if DiskSpace::of(db.path()).is_some_and(|space| space.free < min_free_bytes) {
                 // SAFETY: the database is open while it is borrowed, and this call is thread-safe.
                 unsafe { librocksdb_sys::rocksdb_disable_manual_compaction(db.as_raw_ptr()) };
                 return true;
             }
-            tricorn_store::engine::nap(POLL_INTERVAL);
+            tricorn_store::engine::throttle_sleep(POLL_INTERVAL);
         }
         false
     };

@@ -9,12 +9,12 @@ use std::ffi::{CStr, OsStr, c_char, c_void};
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::time::Instant;
-use tricorn_store::engine::delete_scheduler::Trash;
+use tricorn_store::engine::delete_scheduler::DeleteScheduler;
 
 /// State behind the callbacks, shared by all engines of one disk.
 pub(super) struct Hooks {
     pub rate_limiter: Mutex<RateLimiter>,
-    pub delete_scheduler: Arc<Trash>,
+    pub delete_scheduler: Arc<DeleteScheduler>,
 }
 
 unsafe extern "C" {
@@ -31,7 +31,7 @@ unsafe extern "C" {
 
 impl Hooks {
     pub fn new() -> Self {
-        Self { rate_limiter: Mutex::default(), delete_scheduler: Arc::new(Trash::new()) }
+        Self { rate_limiter: Mutex::default(), delete_scheduler: Arc::new(DeleteScheduler::new()) }
     }
 
     /// Installs the callbacks in a database's options.

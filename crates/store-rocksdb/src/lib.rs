@@ -34,7 +34,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tombstone_cache::TombstoneCache;
 use tricorn_mvcc::{Change, Error, Result, Table, View};
-use tricorn_store::engine::{Engine, Steps};
+use tricorn_store::engine::{Engine, ScrubSteps};
 use view::{ReadSource, RocksView};
 use write_slowdown::WriteSlowdown;
 
@@ -212,7 +212,7 @@ impl RocksEngine {
             self.blob_gc.check_running()?;
             // A separate statement, so that the lock is released before sleeping.
             let delay = self.hooks.rate_limiter.lock().reserve(Instant::now(), bytes?);
-            tricorn_store::engine::nap(delay);
+            tricorn_store::engine::throttle_sleep(delay);
         }
         Ok(())
     }
@@ -237,7 +237,7 @@ impl Engine for RocksEngine {
         Ok(Box::new(RocksView::of(self, ReadSource::Disk)))
     }
 
-    fn glance(&self) -> io::Result<Box<dyn View + '_>> {
+    fn cached_view(&self) -> io::Result<Box<dyn View + '_>> {
         Ok(Box::new(RocksView::of(self, ReadSource::Memory)))
     }
 
@@ -255,7 +255,7 @@ impl Engine for RocksEngine {
     }
 
     /// Background writes do not switch the rate limiter on, because no client's latency depends on them.
-    fn keep_house(&self, changes: Vec<Change>) -> io::Result<()> {
+    fn write_background(&self, changes: Vec<Change>) -> io::Result<()> {
         let batch = self.batch(&changes)?;
         self.hooks.rate_limiter.lock().record_background_write(Instant::now(), batch.size_in_bytes() as u64);
         self.commit(batch, &changes, || self.batch(&changes))
@@ -295,19 +295,19 @@ impl Engine for RocksEngine {
         if compacted? { Ok(()) } else { Err(io::Error::other("a RocksDB compaction failed: see the member's log for the cause")) }
     }
 
-    fn scrub(&self) -> Steps {
+    fn scrub(&self) -> ScrubSteps {
         Box::new(Scrub::of(&self.db, scrub::live_checksums(&self.db)))
     }
 
-    fn is_thrifty(&self) -> bool {
+    fn is_low_memory(&self) -> bool {
         self.low_memory.is_active()
     }
 
-    fn apart_from(&self) -> usize {
+    fn blob_threshold(&self) -> usize {
         self.low_memory.blob_threshold()
     }
 
-    fn cease(&self) {
+    fn stop_background_work(&self) {
         self.blob_gc.stop();
     }
 }

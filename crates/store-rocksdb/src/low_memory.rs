@@ -22,7 +22,7 @@ impl RocksOptions {
     pub(super) fn initial(self) -> Self {
         let small =
             Self { cache_bytes: self.cache_bytes.min(INITIAL_CACHE_BYTES), write_buffer_bytes: self.write_buffer_bytes / 2, ..self };
-        if self.is_thrifty { small } else { self }
+        if self.low_memory { small } else { self }
     }
 
     /// Memtable size of one column family. Unless values are large, writes are split mostly between current keys and history.
@@ -41,7 +41,7 @@ pub(super) struct LowMemoryProfile {
 
 impl LowMemoryProfile {
     pub fn new(configured: RocksOptions, cache: Cache) -> Self {
-        Self { configured, cache, is_active: AtomicBool::new(configured.is_thrifty), rows_read: AtomicU64::new(0) }
+        Self { configured, cache, is_active: AtomicBool::new(configured.low_memory), rows_read: AtomicU64::new(0) }
     }
 
     pub fn is_active(&self) -> bool {
@@ -50,7 +50,7 @@ impl LowMemoryProfile {
 
     /// The threshold stays fixed as the state grows: members would change it at different times, and their rows would differ.
     pub fn blob_threshold(&self) -> usize {
-        if self.configured.is_thrifty { LOW_MEMORY_BLOB_THRESHOLD_BYTES } else { tricorn_mvcc::APART_BYTES }
+        if self.configured.low_memory { LOW_MEMORY_BLOB_THRESHOLD_BYTES } else { tricorn_mvcc::BLOB_THRESHOLD_BYTES }
     }
 
     /// Records that a reader has read `rows` rows.
@@ -67,7 +67,7 @@ impl LowMemoryProfile {
         (self.is_active() && size() > MAX_SMALL_STATE_BYTES).then(|| {
             self.is_active.store(false, Ordering::Relaxed);
             self.grow_cache();
-            RocksOptions { is_thrifty: false, ..self.configured }
+            RocksOptions { low_memory: false, ..self.configured }
         })
     }
 

@@ -8,7 +8,7 @@ use std::ffi::{CStr, c_char, c_void};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use tricorn_store::engine::readback::{Readback, damaged, judged};
+use tricorn_store::engine::readback::{DirectReader, classify_read_error, damaged};
 
 /// File name => CRC-32C.
 pub(super) type FileChecksums = BTreeMap<String, u32>;
@@ -50,7 +50,7 @@ pub(super) struct Scrub {
     /// Files still to verify. The first is being read.
     remaining: FileChecksums,
     /// The file being read, and its checksum so far.
-    open: Option<(Readback, u32)>,
+    open: Option<(DirectReader, u32)>,
 }
 
 impl Scrub {
@@ -60,7 +60,7 @@ impl Scrub {
 
     /// Reads the next chunk of a file, and verifies the checksum at its end.
     fn read(&mut self, path: &Path, expected: u32) -> io::Result<u64> {
-        let (mut file, sum) = self.open.take().map_or_else(|| Readback::open(path).map(|file| (file, 0)), Ok)?;
+        let (mut file, sum) = self.open.take().map_or_else(|| DirectReader::open(path).map(|file| (file, 0)), Ok)?;
         let piece = file.step()?;
         let (bytes, sum) = (piece.len(), crc32c::crc32c_append(sum, piece));
         if bytes > 0 {
@@ -84,6 +84,6 @@ impl Iterator for Scrub {
         }
         // A file that a compaction has made obsolete is truncated gradually, so errors count only for live files.
         let is_live = || self.db.upgrade().is_some_and(|db| live_checksums(&db).contains_key(&name));
-        Some(read.or_else(|error| if is_live() { Err(judged(&path, error)) } else { Ok(0) }))
+        Some(read.or_else(|error| if is_live() { Err(classify_read_error(&path, error)) } else { Ok(0) }))
     }
 }

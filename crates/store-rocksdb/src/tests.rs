@@ -151,7 +151,7 @@ fn background_writes_raise_the_rate_but_do_not_start_limiting() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RocksDisk::new(dir.path(), RocksOptions::default());
     let (engine, before) = (open_engine(&disk), Instant::now());
-    engine.keep_house(vec![Change { table: Table::OLD, key: vec![7; 1 << 20].into(), value: None }]).unwrap();
+    engine.write_background(vec![Change { table: Table::OLD, key: vec![7; 1 << 20].into(), value: None }]).unwrap();
     let mut rate_limiter = disk.hooks.rate_limiter.lock();
     assert_eq!([(); 2].map(|()| rate_limiter.reserve(before, 1 << 20)), [Duration::ZERO; 2], "clients are idle");
     rate_limiter.record_client_write(before, 0);
@@ -428,7 +428,7 @@ fn defragmentation_fails_after_background_work_is_stopped() {
     let engine = RocksDisk::new(dir.path(), RocksOptions::default()).open("state", Purpose::State).unwrap();
     engine.write(history_puts(0..3000), true).unwrap();
     engine.write(history_deletes(0..3000), true).unwrap();
-    engine.cease();
+    engine.stop_background_work();
     assert_eq!(engine.reclaim().unwrap_err().kind(), io::ErrorKind::Interrupted);
     assert!(engine.size() > 2_000_000, "{} bytes are left", engine.size());
 }
@@ -480,7 +480,7 @@ fn memory_only_read_is_correct_or_fails() {
     let (disk, rows) = (RocksDisk::new(dir.path(), RocksOptions::default()), [history_puts(0..1), large(0..1)].concat());
     // Whether a peek, a get and a scan have found a row.
     let finds = |engine: &RocksEngine, Change { table, key, value }: &Change| {
-        let glance = engine.glance().unwrap();
+        let glance = engine.cached_view().unwrap();
         let scanned = glance.scan(*table, key, None).map(|rows| rows.row().map(|(_, value)| Bytes::copy_from_slice(value)));
         let found = [engine.peek(*table, key).ok(), glance.get(*table, key).ok(), scanned.ok()];
         found.map(|found| found.inspect(|found| assert_eq!(found, value)).is_some())
@@ -493,7 +493,7 @@ fn memory_only_read_is_correct_or_fails() {
 
     let (engine, [short, large]) = (open_engine(&disk), [&rows[0], &rows[1]]);
     assert_eq!(finds(&engine, large), [false; 3], "its file is not open");
-    assert!(matches!(engine.glance().unwrap().get(large.table, &large.key), Err(Error::Unreadable(_))), "this is not corruption");
+    assert!(matches!(engine.cached_view().unwrap().get(large.table, &large.key), Err(Error::Unreadable(_))), "this is not corruption");
     assert!(rows.iter().all(|row| engine.row(row.table, &row.key) == row.value));
     assert_eq!(finds(&engine, short), [true; 3]);
     assert!(!dir.path().join("state/LOG").exists());
@@ -506,7 +506,7 @@ fn memory_only_read_is_correct_or_fails() {
     let evict = || posix_fadvise(&values, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).is_ok();
     let fetch = || engine.view().unwrap().get(large.table, &large.key).is_ok();
     assert!((0..50).any(|_| fetch() && evict() && engine.peek(large.table, &large.key).is_err()));
-    assert!((0..50).any(|_| fetch() && evict() && engine.glance().unwrap().get(large.table, &large.key).is_err()));
+    assert!((0..50).any(|_| fetch() && evict() && engine.cached_view().unwrap().get(large.table, &large.key).is_err()));
     assert!((0..50).any(|_| fetch() && finds(&engine, large) == [true, true, false]));
 }
 
@@ -548,7 +548,7 @@ fn full_scan_does_not_fill_the_block_cache() {
 #[test]
 fn low_memory_profile_grows_under_reads_or_with_a_large_state() {
     let dir = tempfile::tempdir().unwrap();
-    let options = RocksOptions { is_thrifty: true, ..RocksOptions::default() };
+    let options = RocksOptions { low_memory: true, ..RocksOptions::default() };
     let [read, grown] = ["read", "grown"].map(|name| {
         fs::create_dir(dir.path().join(name)).unwrap();
         with_tombstones(&RocksDisk::new(dir.path().join(name), options))
@@ -557,7 +557,7 @@ fn low_memory_profile_grows_under_reads_or_with_a_large_state() {
     (1..low_memory::GROW_CACHE_ROWS / 5000).for_each(|_| range(&read, &[0]));
     assert_eq!(cache_mib(&read), 4);
     (0..5000).for_each(|_| drop(read.peek(Table::CURRENT, b"a")));
-    assert_eq!((cache_mib(&read), read.is_thrifty()), (256, true));
+    assert_eq!((cache_mib(&read), read.is_low_memory()), (256, true));
 
     let buffers_six_megabytes = || {
         grown.flush().unwrap();
@@ -568,7 +568,7 @@ fn low_memory_profile_grows_under_reads_or_with_a_large_state() {
     grown.write(large(0..u32::try_from(low_memory::MAX_SMALL_STATE_BYTES >> 16).unwrap()), true).unwrap();
     *grown.last_tuned.lock() = None;
     grown.write(history_puts(0..1), false).unwrap();
-    assert_eq!((cache_mib(&grown), grown.is_thrifty(), buffers_six_megabytes()), (256, false, true));
+    assert_eq!((cache_mib(&grown), grown.is_low_memory(), buffers_six_megabytes()), (256, false, true));
 }
 
 /// Otherwise a member that starts while fsync fails would consider its state corrupt.

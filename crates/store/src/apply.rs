@@ -27,7 +27,7 @@ use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use tricorn_mvcc::{LeaseChange, Machine, Pending, Place, Reader, Table, TokenChange};
+use tricorn_mvcc::{LeaseChange, LogPosition, Machine, PendingWrites, Reader, Table, TokenChange};
 use tricorn_proto::peer;
 use tricorn_proto::peer::answer::Reply;
 use tricorn_proto::peer::command::Op;
@@ -45,7 +45,7 @@ const SMALL_RESPONSE_BYTES: usize = 1 << 10;
 fn within_budget(reply: Reply, budget: &mut usize) -> tricorn_mvcc::Result<Reply> {
     let (bytes, most) = (reply.encoded_len(), (*budget).max(SMALL_RESPONSE_BYTES));
     if bytes > most {
-        return Err(tricorn_mvcc::Error::AnswerTooLarge { bytes, most });
+        return Err(tricorn_mvcc::Error::ResponseTooLarge { bytes, max: most });
     }
     *budget = budget.saturating_sub(bytes);
     Ok(reply)
@@ -141,10 +141,13 @@ impl Applier {
         let engine = &current.engine;
         let view = engine.view()?;
         let row_cache = std::mem::take(&mut self.row_cache);
-        row_cache.borrow_mut().is_low_memory = engine.is_thrifty();
+        row_cache.borrow_mut().is_low_memory = engine.is_low_memory();
         let rows = CachedView { base: view.as_ref(), row_cache: &row_cache };
         let wants_prev_kv = self.hub.recalling.load(Ordering::Relaxed) > 0;
-        let mut pending = Pending::new(&rows).apart_from(engine.apart_from()).recalling(wants_prev_kv).counting(&current.counts);
+        let mut pending = PendingWrites::new(&rows)
+            .with_blob_threshold(engine.blob_threshold())
+            .with_blob_prev_kv(wants_prev_kv)
+            .with_count_cache(&current.counts);
         let mut effects = Effects::default();
         let mut answers = Vec::new();
         while pending.bytes() < BATCH_BYTES {
@@ -181,7 +184,7 @@ impl Applier {
             self.state.set_compacted(self.machine.compacted());
             self.is_purging = true;
             self.compacted_at.get_or_insert(taken);
-            self.state.counters.sweeps.last.store(crate::runtime::host::wall_ms() / 1000, Ordering::Relaxed);
+            self.state.counters.purges.last.store(crate::runtime::host::wall_ms() / 1000, Ordering::Relaxed);
         }
         if self.is_purging {
             self.lag += effects.published.iter().map(|published| published.events.len()).sum::<usize>();
@@ -201,7 +204,7 @@ impl Applier {
     /// Runs the command of an entry, or the commands of a batch in order.
     fn run(
         &mut self,
-        pending: &mut Pending<'_>,
+        pending: &mut PendingWrites<'_>,
         proposal: Proposal,
         at: LogId,
         effects: &mut Effects,
@@ -227,17 +230,17 @@ impl Applier {
 
     fn run_one(
         &mut self,
-        pending: &mut Pending<'_>,
+        pending: &mut PendingWrites<'_>,
         command: &peer::Command,
         at: LogId,
         effects: &mut Effects,
     ) -> io::Result<tricorn_mvcc::Result<Reply>> {
         let (before, started) = (self.machine.revision(), std::time::Instant::now());
-        let applied = self.machine.apply(pending, command, Place { term: at.leader_id.term, index: at.index });
-        if let Some(error) = applied.answer.as_ref().err().filter(|error| error.is_local()) {
+        let applied = self.machine.apply(pending, command, LogPosition { term: at.leader_id.term, index: at.index });
+        if let Some(error) = applied.result.as_ref().err().filter(|error| error.is_local()) {
             return Err(io::Error::new(io::Error::from(error.clone()).kind(), format!("apply entry {}: {error}", at.index)));
         }
-        self.state.counters.applies.record(command.op.as_ref(), applied.answer.is_ok(), started.elapsed());
+        self.state.counters.applies.record(command.op.as_ref(), applied.result.is_ok(), started.elapsed());
         self.state.counters.applied(&applied);
         if applied.revision != before {
             effects.published.push(Published { revision: applied.revision, events: applied.events.into() });
@@ -246,19 +249,19 @@ impl Applier {
         if Some(at) > self.logged_before {
             effects.tokens.extend(applied.tokens);
         }
-        Ok(applied.answer)
+        Ok(applied.result)
     }
 
     /// Deletes a few compacted rows.
     pub fn purge_step(&mut self) -> io::Result<()> {
-        let (started, engine, sweeps) = (std::time::Instant::now(), self.state.engine(), &self.state.counters.sweeps);
+        let (started, engine, sweeps) = (std::time::Instant::now(), self.state.engine(), &self.state.counters.purges);
         let view = engine.view()?;
-        let mut pending = Pending::new(view.as_ref());
-        let done = pending.sweep(PURGE_STEP_ROWS)?;
+        let mut pending = PendingWrites::new(view.as_ref());
+        let done = pending.purge_compacted(PURGE_STEP_ROWS)?;
         pending.store(|changes| {
             sweeps.versions.add(changes.iter().filter(|change| change.table == Table::OLD).count() as u64);
             self.row_cache.borrow_mut().written(&changes);
-            engine.keep_house(changes).inspect(|()| sweeps.pauses.record(started.elapsed()))
+            engine.write_background(changes).inspect(|()| sweeps.pauses.record(started.elapsed()))
         })?;
         self.lag = self.lag.saturating_sub(PURGE_STEP_ROWS);
         if done {

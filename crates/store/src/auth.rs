@@ -23,8 +23,7 @@ const SECRET_LETTERS: usize = 16;
 pub enum Credential {
     /// It is unauthenticated.
     #[default]
-    // RENAME: Anonymous
-    Nobody,
+    Anonymous,
     /// By a simple token from [`crate::Store::authenticate`].
     Token(String),
     /// By a name that the caller of this crate has verified.
@@ -57,7 +56,7 @@ impl Authenticator {
             Credential::Signed(caller, _) => caller.clone(),
             Credential::Name(name) => Caller { user: name.clone(), revision: self.state.auth().revision },
             Credential::Token(token) if self.state.auth().enabled => self.token_caller(token).await?,
-            Credential::Token(_) | Credential::Nobody => Caller::default(),
+            Credential::Token(_) | Credential::Anonymous => Caller::default(),
         })
     }
 

@@ -46,8 +46,7 @@ pub struct StoreConfig {
     pub force_new_cluster: bool,
     /// Refuse to start if the other voters know this member at other URLs than `peer_urls`. It could still take part over reverse
     /// connections, but not with another member that has moved, and a copy of its directory could vote in its place.
-    // RENAME: verify_peer_urls
-    pub stays_put: bool,
+    pub verify_peer_urls: bool,
     /// How clients log in.
     pub auth: AuthConfig,
     /// Run Raft and all peer traffic on a dedicated thread instead of the caller's runtime, so that a busy process does not delay
@@ -55,8 +54,7 @@ pub struct StoreConfig {
     /// leadership.
     pub has_own_thread: bool,
     /// Cancels a start that waits for other members or for a snapshot, which may take minutes. No effect on a running member.
-    // RENAME: cancel_start
-    pub give_up: CancellationToken,
+    pub cancel_start: CancellationToken,
 }
 
 /// Automatic compaction of history.
@@ -120,10 +118,10 @@ impl StoreConfig {
             corruption_checks: CorruptionChecks::default(),
             scrub_interval: Duration::from_hours(24),
             force_new_cluster: false,
-            stays_put: false,
+            verify_peer_urls: false,
             auth: AuthConfig::default(),
             has_own_thread: false,
-            give_up: CancellationToken::new(),
+            cancel_start: CancellationToken::new(),
         }
     }
 }

@@ -5,7 +5,7 @@ mod memory;
 pub mod readback;
 pub mod space;
 
-pub use crate::runtime::host::nap;
+pub use crate::runtime::host::throttle_sleep;
 pub use memory::MemoryDisk;
 
 use bytes::Bytes;
@@ -17,8 +17,7 @@ use std::{fs, io};
 use tricorn_mvcc::{Change, Table, View};
 
 /// Work in short blocking steps, each of which returns the number of bytes that it read.
-// RENAME: ScrubSteps
-pub type Steps = Box<dyn Iterator<Item = io::Result<u64>> + Send>;
+pub type ScrubSteps = Box<dyn Iterator<Item = io::Result<u64>> + Send>;
 
 /// Persistent ordered tables. Damage is reported as [`io::ErrorKind::InvalidData`].
 pub trait Engine: Send + Sync + 'static {
@@ -26,14 +25,13 @@ pub trait Engine: Send + Sync + 'static {
     fn view(&self) -> io::Result<Box<dyn View + '_>>;
 
     /// A view for a thread that must not wait for the disk: reading an uncached row fails. A normal view may bring it into the cache.
-    // RENAME: cached_view
-    fn glance(&self) -> io::Result<Box<dyn View + '_>> {
+    fn cached_view(&self) -> io::Result<Box<dyn View + '_>> {
         self.view()
     }
 
     /// One cached row, without the cost of a view, and so not consistent with other reads.
     fn peek(&self, table: Table, key: &[u8]) -> io::Result<Option<Bytes>> {
-        Ok(self.glance()?.get(table, key)?)
+        Ok(self.cached_view()?.get(table, key)?)
     }
 
     /// Calls `each` with the keys of a table from `start` on, in order, until it fails. An engine may skip reading the values.
@@ -51,8 +49,7 @@ pub trait Engine: Send + Sync + 'static {
     fn write(&self, changes: Vec<Change>, sync: bool) -> io::Result<()>;
 
     /// An unsynced write for background work that no client waits for.
-    // RENAME: write_background
-    fn keep_house(&self, changes: Vec<Change>) -> io::Result<()> {
+    fn write_background(&self, changes: Vec<Change>) -> io::Result<()> {
         self.write(changes, false)
     }
 
@@ -74,25 +71,22 @@ pub trait Engine: Send + Sync + 'static {
     fn reclaim(&self) -> io::Result<()>;
 
     /// Verifies the files that are on disk now. The steps do not keep the engine open.
-    fn scrub(&self) -> Steps {
+    fn scrub(&self) -> ScrubSteps {
         Box::new(std::iter::empty())
     }
 
     /// Whether it is in its low-memory profile, in which caches above it should be small too.
-    // RENAME: is_low_memory
-    fn is_thrifty(&self) -> bool {
+    fn is_low_memory(&self) -> bool {
         false
     }
 
     /// Values of at least this many bytes are best stored separately from their records.
-    // RENAME: blob_threshold
-    fn apart_from(&self) -> usize {
-        tricorn_mvcc::APART_BYTES
+    fn blob_threshold(&self) -> usize {
+        tricorn_mvcc::BLOB_THRESHOLD_BYTES
     }
 
     /// Cancels background work, including [`Engine::reclaim`]. Nothing is written afterwards.
-    // RENAME: stop_background_work
-    fn cease(&self) {}
+    fn stop_background_work(&self) {}
 }
 
 /// What an engine will be used for.

@@ -137,9 +137,9 @@ impl Error {
     pub(crate) fn from_failure(failure: &Failure) -> Self {
         let detail = || failure.detail.clone();
         match failure.kind {
-            98 => Self::Refused(tricorn_mvcc::Error::AnswerTooLarge {
+            98 => Self::Refused(tricorn_mvcc::Error::ResponseTooLarge {
                 bytes: usize::try_from(failure.number).unwrap_or(usize::MAX),
-                most: failure.detail.parse().unwrap_or(0),
+                max: failure.detail.parse().unwrap_or(0),
             }),
             99 => Self::Fenced { fence: failure.detail.parse().unwrap_or(0), term: failure.number },
             101 => Self::NoLeader,
@@ -208,7 +208,7 @@ fn refused_to_failure(error: &tricorn_mvcc::Error) -> Failure {
     if let tricorn_mvcc::Error::Fenced { fence, term } = error {
         return Error::Fenced { fence: *fence, term: *term }.to_failure();
     }
-    if let tricorn_mvcc::Error::AnswerTooLarge { bytes, most } = error {
+    if let tricorn_mvcc::Error::ResponseTooLarge { bytes, max: most } = error {
         return Failure { kind: 98, detail: most.to_string(), number: *bytes as u64 };
     }
     match REFUSALS.iter().position(|known| known == error) {

@@ -41,7 +41,7 @@ pub use auth::Credential;
 pub use config::{
     AuthConfig, AutoCompaction, Bootstrap, CallerCheck, CorruptionChecks, InitialMember, PeerListen, PeerTls, StoreConfig, Timing,
 };
-pub use engine::{Disk, Engine, MemoryDisk, Purpose, Steps};
+pub use engine::{Disk, Engine, MemoryDisk, Purpose, ScrubSteps};
 pub use error::{Error, Result};
 pub use etcd_compat::takeover::{inspect_etcd_log, shut_out_etcd};
 pub use handler::Handler;
@@ -51,7 +51,7 @@ pub use metrics::{Counter, Counters, TimingSnapshot};
 #[cfg(feature = "mutations")]
 pub use mutation::{MUTATIONS, Mutation, choose};
 pub use raft::leadership::Leadership;
-pub use runtime::failure::End;
+pub use runtime::failure::StopReason;
 pub use runtime::host::Host;
 pub use snapshot::info::SnapshotInfo;
 pub use store::Store;
@@ -65,5 +65,5 @@ pub use types::members::MemberInfo;
 pub use wal::inspect_log;
 pub use watch::catch_up::WatchStream;
 pub use watch::events::Events;
-pub use watch::pacing::Pacing;
+pub use watch::pacing::EventCoalescer;
 pub use watch::watcher::{WatchMessage, WatchOptions, Watcher};

@@ -96,8 +96,7 @@ impl Outcomes {
 #[derive(Debug, Default)]
 pub struct Transfers {
     /// Transfers in progress.
-    // RENAME: in_progress
-    pub under_way: Gauge,
+    pub in_progress: Gauge,
     /// Their results.
     pub outcomes: Outcomes,
     /// The durations of the successful ones.
@@ -107,7 +106,7 @@ pub struct Transfers {
 impl Transfers {
     /// See [`Outcomes::count`].
     pub(crate) async fn count<T, E>(&self, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
-        let (started, _under_way) = (Instant::now(), self.under_way.guard());
+        let (started, _under_way) = (Instant::now(), self.in_progress.guard());
         self.outcomes.count(work).await.inspect(|_| self.times.record(started.elapsed()))
     }
 }
@@ -200,8 +199,7 @@ impl Applies {
 
 /// The deletion of compacted rows.
 #[derive(Debug, Default)]
-// RENAME: CompactionPurges
-pub struct Sweeps {
+pub struct CompactionPurges {
     /// Key versions deleted. Those that a compaction's own revision superseded count again with the next.
     pub versions: Counter,
     /// The duration of each step, during which apply waits.
@@ -224,8 +222,7 @@ pub struct Counters {
     /// Commands that were applied.
     pub applies: Applies,
     /// The deletion of compacted rows.
-    // RENAME: purges
-    pub sweeps: Sweeps,
+    pub purges: CompactionPurges,
     /// Times that a leader was seen after another one, or after none.
     pub leader_changes: Counter,
     /// Heartbeats that this member sent more than one interval late.
@@ -285,7 +282,7 @@ pub struct Counters {
 impl Counters {
     /// Counts what a command has done.
     pub(crate) fn applied(&self, applied: &tricorn_mvcc::Applied) {
-        match &applied.answer {
+        match &applied.result {
             Ok(Reply::Put(_)) => self.puts.add(1),
             Ok(Reply::DeleteRange(_)) => self.deletes.add(1),
             Ok(Reply::Txn(answer)) => self.txn(answer),
@@ -295,7 +292,7 @@ impl Counters {
             match change {
                 LeaseChange::Granted(_) => self.granted_leases.add(1),
                 LeaseChange::Revoked(_) => self.revoked_leases.add(1),
-                LeaseChange::Marked(_) => {}
+                LeaseChange::Checkpointed(_) => {}
             }
         }
     }
@@ -332,9 +329,9 @@ mod tests {
         let mut stuck = Box::pin(transfers.count(std::future::pending::<Result<(), ()>>()));
         assert_eq!(stuck.as_mut().now_or_never(), None);
         for end in [Ok(()), Err(())] {
-            assert_eq!((transfers.count(async { end }).now_or_never(), transfers.under_way.get()), (Some(end), 1));
+            assert_eq!((transfers.count(async { end }).now_or_never(), transfers.in_progress.get()), (Some(end), 1));
         }
         drop(stuck);
-        assert_eq!((transfers.under_way.get(), transfers.outcomes.failures.get(), transfers.times.snapshot().count), (0, 2, 1));
+        assert_eq!((transfers.in_progress.get(), transfers.outcomes.failures.get(), transfers.times.snapshot().count), (0, 2, 1));
     }
 }

@@ -21,7 +21,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use tokio::sync::{Semaphore, watch};
-use tricorn_mvcc::{Access, AuthState, Counts, Machine, Reader, RightsCache, View};
+use tricorn_mvcc::{Access, AuthState, CountCache, Machine, PermissionCache, Reader, View};
 use tricorn_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use tricorn_proto::peer;
 
@@ -29,15 +29,15 @@ use tricorn_proto::peer;
 pub(crate) struct Current {
     name: String,
     pub engine: Arc<dyn Engine>,
-    rights: Mutex<RightsCache>,
-    pub counts: Counts,
+    rights: Mutex<PermissionCache>,
+    pub counts: CountCache,
     /// See [`State::size`].
     size: AtomicU64,
 }
 
 impl Current {
     fn new(name: String, engine: Arc<dyn Engine>) -> Arc<Self> {
-        Arc::new(Self { name, engine, rights: Mutex::default(), counts: Counts::default(), size: AtomicU64::new(u64::MAX) })
+        Arc::new(Self { name, engine, rights: Mutex::default(), counts: CountCache::default(), size: AtomicU64::new(u64::MAX) })
     }
 
     /// Adds to the size estimate. One that has never been measured stays at `u64::MAX`.
@@ -161,7 +161,7 @@ impl State {
     ) -> Result<T> {
         let current = self.current.load_full();
         let view = open_view(current.engine.as_ref()).map_err(|error| Error::disk("read the state", &error))?;
-        let reader = Reader::open(view.as_ref())?.counting(&current.counts);
+        let reader = Reader::open(view.as_ref())?.with_count_cache(&current.counts);
         let auth = if caller.is_some() { reader.auth_state()? } else { AuthState::default() };
         let access = if auth.enabled { Access::of(caller, auth, view.as_ref(), &mut current.rights.lock())? } else { Access::unlimited() };
         Ok(read(&reader, &access)?)

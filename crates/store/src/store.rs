@@ -24,7 +24,7 @@ use crate::raft::node::RaftNode;
 use crate::read::linearizable::LinearizableReads;
 use crate::read::own_writes::OwnWrites;
 use crate::read::pool::{ReadKind, ReadPool};
-use crate::runtime::failure::End;
+use crate::runtime::failure::StopReason;
 use crate::runtime::host;
 use crate::runtime::worker::Worker;
 use crate::state::State;
@@ -39,7 +39,7 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tricorn_mvcc::{Access, Meter, Reader};
+use tricorn_mvcc::{Access, Reader, ResponseBudget};
 use tricorn_proto::etcdserverpb::ResponseHeader;
 use tricorn_proto::peer;
 use tricorn_proto::peer::command::Op;
@@ -51,7 +51,7 @@ pub struct Store {
     pub(crate) inner: Arc<Inner>,
     /// The client on whose behalf requests run. `None` is the cluster itself, which may do everything.
     client: Option<Arc<Credential>>,
-    meter: Option<Arc<Meter>>,
+    meter: Option<Arc<ResponseBudget>>,
 }
 
 /// The components of a running member. Only this module and tests see them together.
@@ -116,14 +116,13 @@ impl Store {
 
     /// Whether a member has already been bootstrapped in `dir`.
     #[must_use]
-    // RENAME: is_bootstrapped
-    pub fn has_begun(dir: &Path) -> bool {
+    pub fn is_bootstrapped(dir: &Path) -> bool {
         has_member(dir)
     }
 
     /// The cluster id and member id stored on `disk`, if there is a member. Blocks.
     pub fn ids_in(disk: &dyn crate::engine::Disk) -> Result<Option<(u64, u64)>> {
-        if !disk.dir().is_none_or(Self::has_begun) {
+        if !disk.dir().is_none_or(Self::is_bootstrapped) {
             return Ok(None);
         }
         Ok(identity::Identity::read(disk)?.map(|identity| (identity.cluster_id, identity.member_id)))
@@ -131,16 +130,14 @@ impl Store {
 
     /// Whether the member in `dir` was bootstrapped no earlier than the last write to `file`.
     #[must_use]
-    // RENAME: is_bootstrapped_since
-    pub fn has_begun_since(dir: &Path, file: &Path) -> bool {
+    pub fn is_bootstrapped_since(dir: &Path, file: &Path) -> bool {
         let written = |file: &Path| file.metadata().and_then(|about| about.modified()).ok();
         written(&dir.join(identity::FILE)).is_some_and(|started| written(file) <= Some(started))
     }
 
     /// Whether `dir` holds etcd's data, so that a member must start there with [`crate::Bootstrap::Takeover`].
     #[must_use]
-    // RENAME: needs_takeover
-    pub fn takes_over(dir: &Path) -> bool {
+    pub fn needs_takeover(dir: &Path) -> bool {
         crate::etcd_compat::takeover::is_due(dir)
     }
 
@@ -151,7 +148,7 @@ impl Store {
 
     /// Returns the reason once this member has failed, for example because it was removed or a disk write failed. From then on it returns
     /// only errors and should be shut down. Only a restart can tell what is on its disk.
-    pub async fn failure(&self) -> End {
+    pub async fn failure(&self) -> StopReason {
         self.node().failure.wait().await
     }
 
@@ -258,10 +255,10 @@ impl Store {
     pub async fn leader_lost(&self, grace: std::time::Duration) {
         let (mut leadership, grace) = (self.leadership(), grace.max(self.node().election_timeout * 3));
         loop {
-            if leadership.wait_for(|now| !now.is_in_touch()).await.is_err() {
+            if leadership.wait_for(|now| !now.is_receiving_updates()).await.is_err() {
                 return;
             }
-            if tokio::time::timeout(grace, leadership.wait_for(Leadership::is_in_touch)).await.is_err() {
+            if tokio::time::timeout(grace, leadership.wait_for(Leadership::is_receiving_updates)).await.is_err() {
                 return;
             }
         }
@@ -310,7 +307,7 @@ impl Store {
         }
         // Only now: apply may have switched to another engine.
         let engine = self.inner.state.engine();
-        let flushed = host::blocking(move || engine.flush().inspect(|()| engine.cease())).await;
+        let flushed = host::blocking(move || engine.flush().inspect(|()| engine.stop_background_work())).await;
         // Last, because it waits for a running defragmentation, which has just been cancelled.
         let runtime = self.inner.runtime.lock().take();
         if let Some(runtime) = runtime {

@@ -10,10 +10,10 @@ mod scrub;
 #[cfg(test)]
 mod tests;
 
-use crate::engine::delete_scheduler::Trash;
+use crate::engine::delete_scheduler::DeleteScheduler;
 use crate::engine::readback::damaged;
-use crate::engine::space::Space;
-use crate::engine::{Engine, Steps};
+use crate::engine::space::DiskSpace;
+use crate::engine::{Engine, ScrubSteps};
 use bytes::Bytes;
 use files::{FILE_HEADER_BYTES, Preallocator, Segment};
 use parking_lot::Mutex;
@@ -58,7 +58,7 @@ impl Wal {
     }
 
     /// Opens the log in a directory, creating it if necessary. A torn tail is removed; damage is an error.
-    pub fn open(dir: &Path, deleter: Arc<Trash>) -> io::Result<Self> {
+    pub fn open(dir: &Path, deleter: Arc<DeleteScheduler>) -> io::Result<Self> {
         crate::engine::private_dir(dir)?;
         let lock = files::lock(dir)?;
         let (rows, writer) = recover(dir, deleter)?;
@@ -184,7 +184,7 @@ pub fn inspect_log(number: u32, bytes: &[u8]) -> io::Result<usize> {
 }
 
 /// Reads all segments in order, and rebuilds the index.
-fn recover(dir: &Path, deleter: Arc<Trash>) -> io::Result<(Rows, Writer)> {
+fn recover(dir: &Path, deleter: Arc<DeleteScheduler>) -> io::Result<(Rows, Writer)> {
     let numbers = files::list(dir, &deleter)?;
     let mut rows = Rows::default();
     let mut current: Option<(Segment, usize)> = None;
@@ -268,14 +268,14 @@ impl Engine for Wal {
     }
 
     fn headroom(&self) -> u64 {
-        Space::of(&self.dir).map_or(u64::MAX, Space::spare)
+        DiskSpace::of(&self.dir).map_or(u64::MAX, DiskSpace::available)
     }
 
     fn reclaim(&self) -> io::Result<()> {
         self.rotate(&mut self.writer.lock(), 0, 0)
     }
 
-    fn scrub(&self) -> Steps {
+    fn scrub(&self) -> ScrubSteps {
         Box::new(scrub::Scrub::of(&self.rows, &self.dir))
     }
 }

@@ -19,7 +19,7 @@ use crate::error::{Error, Result};
 use crate::hosts::clean::clean;
 use crate::hosts::control;
 use crate::hosts::host;
-use crate::hosts::{Ground, Hosts};
+use crate::hosts::{Hosts, HostsConfig};
 use crate::network::Network;
 use crate::network::dialer::Dialer;
 use crate::progress::Progress;
@@ -158,7 +158,7 @@ impl Cluster {
         }
         progress.step("Creating the network");
         let servers = hosts.iter().take(config.servers.into()).map(|h| h.address).collect();
-        let hosts_config = Ground { mode: config.mode, subnet: config.subnet, restart: config.restart };
+        let hosts_config = HostsConfig { mode: config.mode, subnet: config.subnet, restart: config.restart };
         let mut forwarder = None;
         let hosts = Hosts::create_locked(file, lock, &hosts_config, hosts, async |dialer| {
             let api = match hosts_config.mode {

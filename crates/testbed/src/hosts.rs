@@ -37,8 +37,7 @@ pub struct Hosts {
 
 /// The settings that all hosts share.
 #[derive(Clone, Debug)]
-// RENAME: HostsConfig
-pub struct Ground {
+pub struct HostsConfig {
     /// Whether hosts are namespaces or processes on loopback.
     pub mode: Mode,
     /// The hosts' /24 network.
@@ -50,8 +49,7 @@ pub struct Ground {
 impl Hosts {
     /// Creates the network for `hosts` (see [`HostRecord::new`]) with `dir` as data directory, after cleaning up any earlier run. The hosts
     /// are off until [`control::start`].
-    // RENAME: create
-    pub async fn lay(dir: &Path, config: Ground, hosts: impl FnOnce(&Network) -> Vec<HostRecord>) -> Result<Self> {
+    pub async fn create(dir: &Path, config: HostsConfig, hosts: impl FnOnce(&Network) -> Vec<HostRecord>) -> Result<Self> {
         std::fs::create_dir_all(dir).map_err(|e| Error::io(format!("create {}", dir.display()), e))?;
         let file = StateFile::new(dir)?;
         let lock = file.supervise()?;
@@ -69,7 +67,7 @@ impl Hosts {
     pub(crate) async fn create_locked<D: Future<Output = Result<String>>>(
         file: &StateFile,
         lock: Flock<std::fs::File>,
-        config: &Ground,
+        config: &HostsConfig,
         hosts: Vec<HostRecord>,
         open_api: impl FnOnce(Dialer) -> D,
     ) -> Result<Self> {

@@ -19,14 +19,16 @@ pub use cluster::{
 };
 pub use error::{Error, Result};
 pub use hosts::clean::clean;
-pub use hosts::control::{cut, cut_power, delay, exec_command, heal, kill, load, lose, partition, pause, restart, resume, start, stop};
-pub use hosts::host::{ENDED, Host};
-pub use hosts::{Ground, Hosts};
+pub use hosts::control::{
+    cut, cut_power, delay, drop_packets, exec_command, heal, kill, load, partition, pause, restart, resume, start, stop,
+};
+pub use hosts::host::{EXIT_LOG_PREFIX, Host};
+pub use hosts::{Hosts, HostsConfig};
 pub use network::delay::Delay;
 pub use network::dialer::Dialer;
 pub use network::{Cut, Network};
 pub use progress::{Progress, Silent};
 pub use state::{ClusterState, Desired, HostRecord, Mode, Role, StateFile};
-pub use system::disk::{Disk, Leaves, OpenDisk};
+pub use system::disk::{Disk, OpenDisk, Survives};
 pub use system::process::ProcessId;
 pub use system::remove::remove_data;

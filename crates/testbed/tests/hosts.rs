@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use nix::fcntl::{Flock, FlockArg};
 use tricorn_testbed::{
-    Cluster, ClusterConfig, Delay, Desired, Disk, ENDED, Error, Ground, HostRecord, Hosts, Leaves, Mode, Network, Role, Silent, StateFile,
-    clean, cut_power, delay, exec_command, is_root,
+    Cluster, ClusterConfig, Delay, Desired, Disk, EXIT_LOG_PREFIX, Error, HostRecord, Hosts, HostsConfig, Mode, Network, Role, Silent,
+    StateFile, Survives, clean, cut_power, delay, exec_command, is_root,
 };
 
 /// Acts like a server that never becomes ready, and starts a process that outlives its parent, as a containerd shim does.
@@ -125,11 +125,11 @@ async fn a_power_cut_loses_unsynced_writes_and_a_kill_does_not() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let disk = Disk::at(&data);
-    let hosts_config = Ground { mode: Mode::Namespaces, subnet: [172, 28, 10, 0].into(), restart: false };
+    let hosts_config = HostsConfig { mode: Mode::Namespaces, subnet: [172, 28, 10, 0].into(), restart: false };
     let host = |network: &Network| vec![HostRecord { disk: Some(disk.clone()), ..sleeper(network, "n1", 11) }];
-    let hosts = Hosts::lay(dir.path(), hosts_config, host).await.unwrap();
+    let hosts = Hosts::create(dir.path(), hosts_config, host).await.unwrap();
     let file = hosts.file();
-    for (cut, left) in [(None, Some("new")), (Some(Leaves::Names), Some("")), (Some(Leaves::Nothing), None)] {
+    for (cut, left) in [(None, Some("new")), (Some(Survives::Names), Some("")), (Some(Survives::Nothing), None)] {
         tricorn_testbed::start(file, "n1").await.unwrap();
         let script = format!("cd {} && rm -f * && printf old > synced && sync -f . && printf new > written", data.display());
         assert!(exec_command(file, "n1", &["sh".into(), "-c".into(), script]).unwrap().status().await.unwrap().success());
@@ -148,8 +148,8 @@ async fn a_power_cut_loses_unsynced_writes_and_a_kill_does_not() {
 async fn the_supervisor_kills_a_paused_host() {
     need_root!();
     let dir = tempfile::tempdir().unwrap();
-    let hosts_config = Ground { mode: Mode::Namespaces, subnet: [172, 28, 9, 0].into(), restart: false };
-    let hosts = Hosts::lay(dir.path(), hosts_config, |network: &Network| vec![sleeper(network, "n1", 11)]).await.unwrap();
+    let hosts_config = HostsConfig { mode: Mode::Namespaces, subnet: [172, 28, 9, 0].into(), restart: false };
+    let hosts = Hosts::create(dir.path(), hosts_config, |network: &Network| vec![sleeper(network, "n1", 11)]).await.unwrap();
     let file = hosts.file();
     for _ in 0..3 {
         tricorn_testbed::start(file, "n1").await.unwrap();
@@ -161,7 +161,7 @@ async fn the_supervisor_kills_a_paused_host() {
             Ok(())
         });
         off.unwrap();
-        init.gone("kill the host", Duration::from_secs(20)).await.unwrap();
+        init.wait_for_exit("kill the host", Duration::from_secs(20)).await.unwrap();
     }
     hosts.down().await.unwrap();
 }
@@ -172,9 +172,9 @@ async fn a_graceful_stop_is_logged_and_a_copied_directory_cannot_kill_hosts() {
     let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (up, down) = (copy.path().join("up"), copy.path().join("down"));
     let script = format!("trap 'sleep 0.5; touch {}; exit 3' TERM; touch {}; while sleep 0.1; do :; done", down.display(), up.display());
-    let hosts_config = Ground { mode: Mode::Namespaces, subnet: [172, 28, 2, 0].into(), restart: false };
+    let hosts_config = HostsConfig { mode: Mode::Namespaces, subnet: [172, 28, 2, 0].into(), restart: false };
     let slow = |network: &Network| vec![HostRecord { argv: ["sh", "-c", &script].map(String::from).into(), ..sleeper(network, "n1", 11) }];
-    let hosts = Hosts::lay(dir.path(), hosts_config, slow).await.unwrap();
+    let hosts = Hosts::create(dir.path(), hosts_config, slow).await.unwrap();
     let start = async || {
         tricorn_testbed::start(hosts.file(), "n1").await.unwrap();
         let started = Instant::now();
@@ -188,7 +188,7 @@ async fn a_graceful_stop_is_logged_and_a_copied_directory_cannot_kill_hosts() {
     std::fs::remove_file(&down).unwrap();
     start().await;
     let log = std::fs::read_to_string(dir.path().join("logs/n1/server.log")).unwrap();
-    assert!(log.contains(&format!("{ENDED}: exit status: 3\n")), "{log}");
+    assert!(log.contains(&format!("{EXIT_LOG_PREFIX}: exit status: 3\n")), "{log}");
     std::fs::copy(dir.path().join("cluster.json"), copy.path().join("cluster.json")).unwrap();
     clean(&StateFile::new(copy.path()).unwrap()).await.unwrap();
     hosts.down().await.unwrap();
@@ -204,8 +204,8 @@ fn dropping_hosts_does_not_block_other_tasks() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         runtime.block_on(async {
             let dir = tempfile::tempdir().unwrap();
-            let hosts_config = Ground { mode: Mode::Namespaces, subnet: [172, 28, 1, 0].into(), restart: false };
-            let hosts = Hosts::lay(dir.path(), hosts_config, |network| vec![sleeper(network, "n1", 11)]).await.unwrap();
+            let hosts_config = HostsConfig { mode: Mode::Namespaces, subnet: [172, 28, 1, 0].into(), restart: false };
+            let hosts = Hosts::create(dir.path(), hosts_config, |network| vec![sleeper(network, "n1", 11)]).await.unwrap();
             let lock = Flock::lock(std::fs::File::open("/run").unwrap(), FlockArg::LockExclusive).unwrap();
             let mut child = tokio::process::Command::new("sleep").arg("0.5").spawn().unwrap();
             let holder = tokio::spawn(async move {
@@ -224,8 +224,9 @@ fn dropping_hosts_does_not_block_other_tasks() {
 async fn a_packet_delay_can_be_set_and_removed() {
     need_root!();
     let dir = tempfile::tempdir().unwrap();
-    let hosts_config = Ground { mode: Mode::Namespaces, subnet: [172, 28, 0, 0].into(), restart: false };
-    let hosts = Hosts::lay(dir.path(), hosts_config, |network| vec![sleeper(network, "n1", 11), sleeper(network, "n2", 12)]).await.unwrap();
+    let hosts_config = HostsConfig { mode: Mode::Namespaces, subnet: [172, 28, 0, 0].into(), restart: false };
+    let hosts =
+        Hosts::create(dir.path(), hosts_config, |network| vec![sleeper(network, "n1", 11), sleeper(network, "n2", 12)]).await.unwrap();
     let file = hosts.file().clone();
     for name in ["n1", "n2"] {
         tricorn_testbed::start(&file, name).await.unwrap();

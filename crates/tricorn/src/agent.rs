@@ -129,7 +129,7 @@ fn kubelet_config(config: &Config, membership: &AgentMembership) -> Result<Kubel
     kubelet.allowed_unsafe_sysctls = config.allowed_unsafe_sysctls.clone();
     kubelet.cluster_dns = membership.settings.cluster_dns.parse().context("parse the cluster DNS address")?;
     kubelet.cluster_domain = membership.settings.cluster_domain.clone();
-    kubelet.pod_cidr_all = membership.settings.cluster_cidr.clone();
+    kubelet.cluster_cidr = membership.settings.cluster_cidr.clone();
     kubelet.tls_cert = membership.pki.join("kubelet.crt");
     kubelet.tls_key = membership.pki.join("kubelet.key");
     kubelet.client_ca = membership.pki.join("ca.crt");

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write as _;
 
 use anyhow::{Context, Result, bail, ensure};
-use tricorn_schema::{Kind, Node, Written, catalog, definition_name, definitions};
+use tricorn_schema::{Presence, SchemaNode, ValueType, catalog, definition_name, definitions};
 
 use source::{Field, Messages, Shape, Type};
 
@@ -109,7 +109,7 @@ impl<'a> TableBuilder<'a> {
 
     /// Adds a message and all that it refers to, and returns its name. Its type is its own OpenAPI definition, or else `node`. With neither,
     /// its JSON field names are the camel-case protobuf names.
-    fn message(&mut self, path: &str, node: Option<Node<'static>>) -> Result<String> {
+    fn message(&mut self, path: &str, node: Option<SchemaNode<'static>>) -> Result<String> {
         let folded_name = folded(&full_name(path));
         let name = self.names.get(&folded_name).map_or_else(|| full_name(path), |name| (*name).to_owned());
         let node = definitions().node(&name).or(node);
@@ -119,7 +119,7 @@ impl<'a> TableBuilder<'a> {
         let fields = self.messages.get(path).with_context(|| format!("no message {path}"))?;
         self.lines.insert(name.clone(), String::new());
         let form = FORMS.iter().find(|(of, ..)| *of == path);
-        let wrapper = node.filter(|node| form.is_none() && node.kind() == Kind::Array);
+        let wrapper = node.filter(|node| form.is_none() && node.kind() == ValueType::Array);
         let mut text = match form {
             Some((_, form, _)) => format!("{name} {form}\n"),
             None if wrapper.is_some() => format!("{name} bare\n"),
@@ -158,14 +158,14 @@ impl<'a> TableBuilder<'a> {
     }
 
     /// The JSON name and type of a field, or `None` if our API level has dropped it.
-    fn field(&mut self, field: &Field, node: Node<'static>, owner: &str) -> Result<Option<(String, String)>> {
+    fn field(&mut self, field: &Field, node: SchemaNode<'static>, owner: &str) -> Result<Option<(String, String)>> {
         let wanted = folded(&field.name);
         let found: Vec<&'static str> = node.field_names().filter(|name| folded(name) == wanted).collect();
         match (found.as_slice(), &field.of) {
             ([json], _) => {
                 let inner = node.field(json).context("the schema lists a field that it cannot resolve")?;
                 let mut word = self.word(field, Some(inner), owner)?;
-                if field.shape == Shape::One && inner.written() == Written::Nonzero {
+                if field.shape == Shape::One && inner.presence() == Presence::OmitEmpty {
                     word.push('?');
                 }
                 Ok(Some(((*json).to_owned(), word)))
@@ -183,7 +183,7 @@ impl<'a> TableBuilder<'a> {
     }
 
     /// Whether the fields of a message are all fields of the object around it.
-    fn inlined(&self, path: &str, node: Node<'static>) -> bool {
+    fn inlined(&self, path: &str, node: SchemaNode<'static>) -> bool {
         let fields = self.messages.get(path).map(Vec::as_slice).unwrap_or_default();
         let known = |field: &Field| node.field_names().any(|name| folded(name) == folded(&field.name));
         // A few may be missing, since the crate is of another Kubernetes release.
@@ -191,10 +191,10 @@ impl<'a> TableBuilder<'a> {
         fields.iter().any(known) && matches == fields.len()
     }
 
-    fn word(&mut self, field: &Field, node: Option<Node<'static>>, owner: &str) -> Result<String> {
+    fn word(&mut self, field: &Field, node: Option<SchemaNode<'static>>, owner: &str) -> Result<String> {
         let inner = match (field.shape, node) {
             (Shape::List, Some(node)) => node.items(),
-            (Shape::Map, Some(node)) => node.additional(),
+            (Shape::Map, Some(node)) => node.additional_properties(),
             (_, node) => node,
         };
         ensure!(inner.is_some() || node.is_none(), "{owner}.{} is a list or map only on one side", field.name);

@@ -123,14 +123,14 @@ impl Fault for Lossy {
 
     async fn begin(&self, cluster: &dyn System, _rng: &mut StdRng) -> Result<Value> {
         for name in cluster.names() {
-            tricorn_testbed::lose(cluster.file(), &name, LOSS_PERCENT).await?;
+            tricorn_testbed::drop_packets(cluster.file(), &name, LOSS_PERCENT).await?;
         }
         Ok(json!({ "percent": LOSS_PERCENT }))
     }
 
     async fn end(&self, cluster: &dyn System) -> Result<()> {
         for name in cluster.names() {
-            tricorn_testbed::lose(cluster.file(), &name, 0).await?;
+            tricorn_testbed::drop_packets(cluster.file(), &name, 0).await?;
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use tricorn_testbed::{Disk, Leaves};
+use tricorn_testbed::{Disk, Survives};
 
 #[derive(Clone, Copy)]
 enum Victims {
@@ -79,7 +79,7 @@ impl Fault for PowerCut {
 
     async fn begin(&self, cluster: &dyn System, rng: &mut StdRng) -> Result<Value> {
         let names = if self.of_all { Victims::All } else { Victims::Majority }.chosen(cluster, rng).await;
-        let leaves = if rng.random_bool(0.5) { Leaves::Names } else { Leaves::Nothing };
+        let leaves = if rng.random_bool(0.5) { Survives::Names } else { Survives::Nothing };
         tricorn_testbed::cut_power(cluster.file(), &names, leaves).await?;
         Ok(json!({ "members": names, "leaves": leaves }))
     }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tricorn_testbed::{Disk, Ground, HostRecord, Hosts, Mode, Role, StateFile};
+use tricorn_testbed::{Disk, HostRecord, Hosts, HostsConfig, Mode, Role, StateFile};
 
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
@@ -100,9 +100,9 @@ impl EtcdCluster {
                 shims.insert(name.clone(), Shim::prepare(&dir.join(name), &data(&dir, name))?);
             }
         }
-        let ground = Ground { mode: Mode::Namespaces, subnet: options.subnet, restart: false };
+        let ground = HostsConfig { mode: Mode::Namespaces, subnet: options.subnet, restart: false };
         let mut addresses = BTreeMap::new();
-        let hosts = Hosts::lay(&dir, ground, |network| {
+        let hosts = Hosts::create(&dir, ground, |network| {
             addresses = names.iter().zip(11..).map(|(name, last)| (name.clone(), network.address(last))).collect();
             let record = |(name, address): (&String, &Ipv4Addr)| {
                 let environment = shims.get(name).map(Shim::environment).unwrap_or_default();

@@ -12,7 +12,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tokio::process::{Child, Command};
 use tonic::transport::{Channel, Endpoint};
-use tricorn_bench::Port;
+use tricorn_bench::ReservedPort;
 use tricorn_proto::etcdserverpb as pb;
 use tricorn_proto::etcdserverpb::kv_client::KvClient;
 use tricorn_proto::etcdserverpb::lease_client::LeaseClient;
@@ -112,8 +112,8 @@ impl ReferenceEtcd {
     pub async fn start() -> Result<Self> {
         let data = tempfile::Builder::new().prefix("jepsen-twin-").tempdir_in(MEMORY).or_else(|_| tempfile::tempdir())?;
         // Reserved, because concurrent runs each start their own etcd.
-        let ports = [Port::reserve()?, Port::reserve()?];
-        let ([clients, peers], log) = (ports.each_ref().map(Port::url), data.path().join("log"));
+        let ports = [ReservedPort::reserve()?, ReservedPort::reserve()?];
+        let ([clients, peers], log) = (ports.each_ref().map(ReservedPort::url), data.path().join("log"));
         let mut command = Command::new(PROGRAM);
         command.arg("--data-dir").arg(data.path().join("data")).args(["--name", "twin", "--max-txn-ops", "100000"]);
         command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use etcd_client::{Client, Error, GetOptions, PutOptions};
 use tokio::task::JoinSet;
 use tricorn_e2e::{Members, free_urls, lock_exclusive, spawn, until};
-use tricorn_testbed::Leaves;
+use tricorn_testbed::Survives;
 
 const ROUNDS: usize = 200;
 const WRITERS: usize = 8;
@@ -103,7 +103,7 @@ async fn nothing_acknowledged_is_lost_to_power_cuts() {
         for _ in 0..rng.below(16) {
             until("a large value is written", TIMEOUT, async || client.put("much", vec![0; 256 << 10], None).await).await;
         }
-        cluster.cut_power(if rng.below(2) == 0 { Leaves::Names } else { Leaves::Nothing }).await;
+        cluster.cut_power(if rng.below(2) == 0 { Survives::Names } else { Survives::Nothing }).await;
         (0..3).for_each(|member| cluster.start_again(member));
         all_healthy(cluster).await;
     })

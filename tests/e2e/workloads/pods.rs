@@ -9,9 +9,9 @@ use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::api::{Api, EvictParams, Patch, PatchParams, WatchEvent, WatchParams};
 use serde_json::{Value, json};
 use tricorn_e2e::{CommandOutput, TestCluster, run, until, within};
-use tricorn_pki::files::{kept_key, read_identity, write_public};
+use tricorn_pki::files::{load_or_create_key, read_identity, write_public};
 use tricorn_pki::{Authority, Profile, certificate_info};
-use tricorn_testbed::Leaves;
+use tricorn_testbed::Survives;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const MANIFEST: &str = include_str!("../../manifests/pods.yaml");
@@ -78,11 +78,11 @@ async fn a_worker_runs_its_pods_again_after_a_power_cut() {
         runs().await;
     };
     runs().await;
-    cut(Leaves::Nothing).await;
+    cut(Survives::Nothing).await;
     // Simulates blobs that were lost to a power cut right after their import.
     let root = cluster.testbed.dir().join("w1/agent/containerd/root");
     cluster.on("w1", &format!("find {}/io.containerd.content.v1.content/blobs -type f -delete", root.display())).await.ok();
-    cut(Leaves::Names).await;
+    cut(Survives::Names).await;
     // An agent that finds its containers running must keep their layers and fsync them, because they are not unpacked again.
     run("kill", &["-KILL", &cluster.pid_of("w1").await.to_string()], &[]).await.ok();
     until("a layer is labelled as synced", TIMEOUT, async || {
@@ -90,7 +90,7 @@ async fn a_worker_runs_its_pods_again_after_a_power_cut() {
     })
     .await;
     runs().await;
-    cut(Leaves::Nothing).await;
+    cut(Survives::Nothing).await;
     drop(diagnostics);
     cluster.down().await;
 }
@@ -434,7 +434,7 @@ async fn certificates(cluster: &TestCluster) {
         let earlier = identity().await;
         tricorn_testbed::stop(cluster.file(), "w1", TIMEOUT).await.unwrap();
         let profile = Profile::client("system:node:w1", &["system:nodes"], left);
-        let old = authority.certify(&profile, &kept_key(&pki, "node").unwrap(), SystemTime::now()).unwrap();
+        let old = authority.certify(&profile, &load_or_create_key(&pki, "node").unwrap(), SystemTime::now()).unwrap();
         write_public(&pki.join("node.crt"), &old).unwrap();
         tricorn_testbed::start(cluster.file(), "w1").await.unwrap();
         let before = runs(&earlier).await;

@@ -3,11 +3,11 @@
 use async_trait::async_trait;
 use base64::Engine;
 use serde_json::Value;
-use tricorn_authz::{Attributes, grants_as_before};
+use tricorn_authz::{Attributes, only_changes_gc_fields};
 use tricorn_meta::Status;
 use tricorn_pki::SigningRequest;
 
-use crate::{Objects, Operation, Plugin, Request};
+use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin};
 
 const GROUP: &str = "certificates.k8s.io";
 const RESOURCE: &str = "certificatesigningrequests";
@@ -32,7 +32,7 @@ fn signer(object: &Value) -> &str {
 }
 
 /// Whether the user holds `verb` on the signer, or on all signers of its domain.
-fn is_authorized(request: &Request<'_>, cluster: &dyn Objects, verb: &str, signer: &str) -> bool {
+fn is_authorized(request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader, verb: &str, signer: &str) -> bool {
     let allowed = |name: &str| {
         cluster.authorize(&Attributes { name, api_version: "*", ..Attributes::resource(request.user, verb, GROUP, "signers") }).allowed()
     };
@@ -46,11 +46,11 @@ impl Plugin for CertificateApproval {
         "CertificateApproval"
     }
 
-    fn validates(&self, request: &Request<'_>) -> bool {
+    fn validates(&self, request: &AdmissionAttributes<'_>) -> bool {
         request.operation == Operation::Update && request.is(GROUP, RESOURCE, "approval")
     }
 
-    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         // `signerName` is immutable, so use the stored one.
         let signer = signer(request.old_object());
         if is_authorized(request, cluster, "approve", signer) {
@@ -66,11 +66,11 @@ impl Plugin for CertificateSigning {
         "CertificateSigning"
     }
 
-    fn validates(&self, request: &Request<'_>) -> bool {
+    fn validates(&self, request: &AdmissionAttributes<'_>) -> bool {
         request.operation == Operation::Update && request.is(GROUP, RESOURCE, "status")
     }
 
-    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         let signed = |csr: &Value| csr.pointer("/status/certificate").and_then(Value::as_str).unwrap_or_default().to_owned();
         let failed = |csr: &Value| condition(csr, "Failed").cloned();
         let (old, new) = (request.old_object(), request.new_object());
@@ -96,14 +96,14 @@ impl Plugin for ClusterTrustBundleAttest {
         "ClusterTrustBundleAttest"
     }
 
-    fn validates(&self, request: &Request<'_>) -> bool {
+    fn validates(&self, request: &AdmissionAttributes<'_>) -> bool {
         request.writes(GROUP, "clustertrustbundles") && !signer(request.new_object()).is_empty()
     }
 
-    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         let signer = signer(request.new_object());
         // The garbage collector must be able to update finalizers and owner references without permission on any signer.
-        if grants_as_before(request.new_object(), request.old_object()) || is_authorized(request, cluster, "attest", signer) {
+        if only_changes_gc_fields(request.new_object(), request.old_object()) || is_authorized(request, cluster, "attest", signer) {
             return Ok(());
         }
         Err(request.forbidden(format!("user not permitted to attest for signerName {signer:?}")))
@@ -116,11 +116,11 @@ impl Plugin for CertificateSubjectRestriction {
         "CertificateSubjectRestriction"
     }
 
-    fn validates(&self, request: &Request<'_>) -> bool {
+    fn validates(&self, request: &AdmissionAttributes<'_>) -> bool {
         request.creates(GROUP, RESOURCE) && signer(request.new_object()) == CLIENT_SIGNER
     }
 
-    async fn validate(&self, request: &mut Request<'_>, _cluster: &dyn Objects) -> Result<(), Status> {
+    async fn validate(&self, request: &mut AdmissionAttributes<'_>, _cluster: &dyn ClusterReader) -> Result<(), Status> {
         let organizations = subject_values(request, SigningRequest::organizations)?;
         if organizations.iter().any(|o| o == SUPERUSERS) {
             return Err(request.forbidden(format!("use of {CLIENT_SIGNER} signer with {SUPERUSERS} group is not allowed")));
@@ -130,7 +130,7 @@ impl Plugin for CertificateSubjectRestriction {
 }
 
 /// The part of NodeRestriction that lets a node request kubelet certificates only in its own name.
-pub(super) fn admit_node_csr(request: &Request<'_>) -> Result<(), Status> {
+pub(super) fn admit_node_csr(request: &AdmissionAttributes<'_>) -> Result<(), Status> {
     let user_name = &request.user.name;
     let is_kubelet_csr = request.creates(GROUP, RESOURCE) && KUBELET_SIGNERS.contains(&signer(request.new_object()));
     if is_kubelet_csr && subject_values(request, SigningRequest::common_names)? != [user_name.as_str()] {
@@ -140,7 +140,10 @@ pub(super) fn admit_node_csr(request: &Request<'_>) -> Result<(), Status> {
 }
 
 /// Parses the CSR and returns the values of one attribute of its subject.
-fn subject_values(request: &Request<'_>, attribute: fn(&SigningRequest) -> Result<Vec<String>, String>) -> Result<Vec<String>, Status> {
+fn subject_values(
+    request: &AdmissionAttributes<'_>,
+    attribute: fn(&SigningRequest) -> Result<Vec<String>, String>,
+) -> Result<Vec<String>, Status> {
     let encoded = request.new_object().pointer("/spec/request").and_then(Value::as_str).unwrap_or_default();
     let pem = base64::engine::general_purpose::STANDARD.decode(encoded).map_err(|error| error.to_string());
     pem.and_then(|pem| attribute(&SigningRequest::read(&pem)?)).map_err(|why| request.forbidden(format!("unable to parse csr: {why}")))

@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use tricorn_meta::Status;
 
 use super::default_storage_class::newest_default;
-use crate::{Objects, Plugin, Request};
+use crate::{AdmissionAttributes, ClusterReader, Plugin};
 
 const IS_DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
 const LEGACY_CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
@@ -18,7 +18,7 @@ impl Plugin for DefaultIngressClass {
         "DefaultIngressClass"
     }
 
-    fn mutates(&self, request: &Request<'_>) -> bool {
+    fn mutates(&self, request: &AdmissionAttributes<'_>) -> bool {
         if !request.creates("networking.k8s.io", "ingresses") {
             return false;
         }
@@ -27,7 +27,7 @@ impl Plugin for DefaultIngressClass {
         !class && ingress.pointer("/metadata/annotations").is_none_or(|a| a.get(LEGACY_CLASS_ANNOTATION).is_none())
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    async fn mutate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         let classes = cluster.list("networking.k8s.io", "ingressclasses", "").await?.items;
         if let (Some(class), Some(ingress)) = (newest_default(&classes, &[IS_DEFAULT]), request.object.as_mut()) {
             tricorn_meta::json::set(ingress, "spec.ingressClassName", class);

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use serde_json::Value;
 use tricorn_meta::Status;
 
-use crate::{Objects, Plugin, Request};
+use crate::{AdmissionAttributes, ClusterReader, Plugin};
 
 const IS_DEFAULT: [&str; 2] = ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 const LEGACY_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
@@ -33,7 +33,7 @@ impl Plugin for DefaultStorageClass {
         "DefaultStorageClass"
     }
 
-    fn mutates(&self, request: &Request<'_>) -> bool {
+    fn mutates(&self, request: &AdmissionAttributes<'_>) -> bool {
         if !request.creates("", "persistentvolumeclaims") {
             return false;
         }
@@ -42,7 +42,7 @@ impl Plugin for DefaultStorageClass {
         !class && claim.pointer("/metadata/annotations").is_none_or(|a| a.get(LEGACY_CLASS_ANNOTATION).is_none())
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    async fn mutate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         let classes = cluster.list("storage.k8s.io", "storageclasses", "").await?.items;
         if let (Some(class), Some(claim)) = (newest_default(&classes, &IS_DEFAULT), request.object.as_mut()) {
             tricorn_meta::json::set(claim, "spec.storageClassName", class);

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use serde_json::{Map, Value};
 use tricorn_meta::Status;
-use tricorn_meta::field::{aggregate, beginning};
-use tricorn_schema::usage::{Amounts, amounts, pod_total};
+use tricorn_meta::field::{aggregate, truncate_to_bytes};
+use tricorn_schema::usage::{ResourceList, parse_resource_list, pod_total};
 
-use crate::{Objects, Operation, Plugin, Request};
+use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin};
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 /// The limit for a pod's containers times the per-container amounts in its namespace's LimitRanges. The work is this product, and two small
@@ -18,11 +18,11 @@ const MAX_CONTAINER_AMOUNTS: usize = 100_000;
 /// Gives containers their namespace's default requests and limits, and enforces the bounds of its LimitRanges on pods and claims.
 pub struct LimitRanger;
 
-fn is_pod(request: &Request<'_>) -> bool {
+fn is_pod(request: &AdmissionAttributes<'_>) -> bool {
     request.is("", "pods", "")
 }
 
-fn is_claim(request: &Request<'_>) -> bool {
+fn is_claim(request: &AdmissionAttributes<'_>) -> bool {
     request.is("", "persistentvolumeclaims", "")
 }
 
@@ -40,11 +40,11 @@ impl Plugin for LimitRanger {
         "LimitRanger"
     }
 
-    fn mutates(&self, request: &Request<'_>) -> bool {
+    fn mutates(&self, request: &AdmissionAttributes<'_>) -> bool {
         request.operation == Operation::Create && is_pod(request)
     }
 
-    fn validates(&self, request: &Request<'_>) -> bool {
+    fn validates(&self, request: &AdmissionAttributes<'_>) -> bool {
         match request.operation {
             Operation::Create => is_pod(request) || is_claim(request),
             // A claim that is being deleted must be able to lose its finalizers, even if it violates the current limits.
@@ -56,7 +56,7 @@ impl Plugin for LimitRanger {
         }
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    async fn mutate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         let mut notes = Vec::new();
         for range in ranges(request, cluster).await? {
             let Some(pod) = request.object.as_mut() else { return Ok(()) };
@@ -70,7 +70,7 @@ impl Plugin for LimitRanger {
         Ok(())
     }
 
-    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         for range in ranges(request, cluster).await? {
             let mut errors = Vec::new();
             for item in items(&range) {
@@ -94,7 +94,7 @@ impl Plugin for LimitRanger {
 }
 
 /// The LimitRanges that apply to a request.
-async fn ranges(request: &Request<'_>, cluster: &dyn Objects) -> Result<Vec<Arc<Value>>, Status> {
+async fn ranges(request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<Vec<Arc<Value>>, Status> {
     let ranges = cluster.list("", "limitranges", request.namespace).await?.items;
     let of_containers = ranges.iter().flat_map(|range| items(range)).filter(|item| kind(item) == "Container");
     let each: usize = of_containers.filter_map(Value::as_object).flat_map(Map::values).filter_map(Value::as_object).map(Map::len).sum();
@@ -114,12 +114,12 @@ fn containers(pod: &Value) -> impl Iterator<Item = (&'static str, &Value)> {
     })
 }
 
-fn requests(container: &Value) -> Amounts {
-    amounts(container.pointer("/resources/requests"))
+fn requests(container: &Value) -> ResourceList {
+    parse_resource_list(container.pointer("/resources/requests"))
 }
 
-fn limits(container: &Value) -> Amounts {
-    amounts(container.pointer("/resources/limits"))
+fn limits(container: &Value) -> ResourceList {
+    parse_resource_list(container.pointer("/resources/limits"))
 }
 
 /// The default requests and limits of a LimitRange item. Missing ones are derived from its other fields, as in the defaulting of a LimitRange.
@@ -145,7 +145,7 @@ fn apply_defaults(pod: &mut Value, range: &Value, notes: &mut Vec<String>) {
             let containers = pod.get_mut("spec").and_then(|s| s.get_mut(list)).and_then(Value::as_array_mut);
             for container in containers.into_iter().flatten() {
                 // The name is not validated yet and is repeated in every note, so truncate it.
-                let name = beginning(container.get("name").and_then(Value::as_str).unwrap_or_default(), 256).to_owned();
+                let name = truncate_to_bytes(container.get("name").and_then(Value::as_str).unwrap_or_default(), 256).to_owned();
                 for (part, singular, defaults) in [("requests", "request", &default_requests), ("limits", "limit", &default_limits)] {
                     let set = fill_in(container, part, defaults);
                     if !set.is_empty() {
@@ -171,9 +171,9 @@ fn fill_in(container: &mut Value, part: &str, defaults: &Map<String, Value>) -> 
     set
 }
 
-fn check(item: &Value, requests: &Amounts, limits: &Amounts, errors: &mut Vec<String>) {
+fn check(item: &Value, requests: &ResourceList, limits: &ResourceList, errors: &mut Vec<String>) {
     let what = kind(item);
-    for (name, min) in amounts(item.get("min")) {
+    for (name, min) in parse_resource_list(item.get("min")) {
         match (requests.get(&name), limits.get(&name)) {
             (None, _) => errors.push(format!("minimum {name} usage per {what} is {min}.  No request is specified")),
             (Some(request), _) if *request < min => {
@@ -183,7 +183,7 @@ fn check(item: &Value, requests: &Amounts, limits: &Amounts, errors: &mut Vec<St
             _ => {}
         }
     }
-    for (name, max) in amounts(item.get("max")) {
+    for (name, max) in parse_resource_list(item.get("max")) {
         match (requests.get(&name), limits.get(&name)) {
             (_, None) => errors.push(format!("maximum {name} usage per {what} is {max}.  No limit is specified")),
             (_, Some(limit)) if *limit > max => errors.push(format!("maximum {name} usage per {what} is {max}, but limit is {limit}")),
@@ -193,7 +193,7 @@ fn check(item: &Value, requests: &Amounts, limits: &Amounts, errors: &mut Vec<St
             _ => {}
         }
     }
-    for (name, ratio) in amounts(item.get("maxLimitRequestRatio")) {
+    for (name, ratio) in parse_resource_list(item.get("maxLimitRequestRatio")) {
         let prefix = format!("{name} max limit to request ratio per {what} is {ratio}");
         match (requests.get(&name).filter(|r| !r.is_zero()), limits.get(&name).filter(|l| !l.is_zero())) {
             (None, _) => errors.push(format!("{prefix}, but no request is specified or request is 0")),
@@ -209,8 +209,8 @@ fn check(item: &Value, requests: &Amounts, limits: &Amounts, errors: &mut Vec<St
 }
 
 fn check_claim(item: &Value, claim: &Value, errors: &mut Vec<String>) {
-    let requests = amounts(claim.pointer("/spec/resources/requests"));
-    for (name, min) in amounts(item.get("min")) {
+    let requests = parse_resource_list(claim.pointer("/spec/resources/requests"));
+    for (name, min) in parse_resource_list(item.get("min")) {
         match requests.get(&name) {
             None => errors.push(format!("minimum {name} usage per PersistentVolumeClaim is {min}.  No request is specified")),
             Some(request) if *request < min => {
@@ -219,7 +219,7 @@ fn check_claim(item: &Value, claim: &Value, errors: &mut Vec<String>) {
             Some(_) => {}
         }
     }
-    for (name, max) in amounts(item.get("max")) {
+    for (name, max) in parse_resource_list(item.get("max")) {
         match requests.get(&name) {
             None => errors.push(format!("maximum {name} usage per PersistentVolumeClaim is {max}.  No request is specified")),
             Some(request) if *request > max => {

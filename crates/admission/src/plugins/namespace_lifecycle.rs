@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use serde_json::Value;
 use tricorn_meta::{Status, StatusCause};
 
-use crate::{Objects, Operation, Plugin, Request};
+use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin};
 
 /// Namespaces that cannot be deleted.
 const UNDELETABLE_NAMESPACES: &[&str] = &["default", "kube-system", "kube-public"];
@@ -19,7 +19,7 @@ impl NamespaceLifecycle {
     pub const NAME: &str = "NamespaceLifecycle";
 
     /// Returns the request's namespace. Fails if it does not exist, or if it is terminating and the request is a create.
-    pub(crate) async fn check_namespace(request: &Request<'_>, cluster: &dyn Objects) -> Result<Arc<Value>, Status> {
+    pub(crate) async fn check_namespace(request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<Arc<Value>, Status> {
         let namespace = match cluster.get("", "namespaces", "", request.namespace).await? {
             Some(namespace) => Some(namespace),
             None => cluster.get_fresh("", "namespaces", "", request.namespace).await?,
@@ -32,7 +32,7 @@ impl NamespaceLifecycle {
     }
 }
 
-fn is_namespace(request: &Request<'_>) -> bool {
+fn is_namespace(request: &AdmissionAttributes<'_>) -> bool {
     request.resource.group.is_empty() && request.resource.resource == "namespaces"
 }
 
@@ -42,7 +42,7 @@ impl Plugin for NamespaceLifecycle {
         Self::NAME
     }
 
-    fn mutates(&self, request: &Request<'_>) -> bool {
+    fn mutates(&self, request: &AdmissionAttributes<'_>) -> bool {
         match request.operation {
             Operation::Delete => is_namespace(request) && UNDELETABLE_NAMESPACES.contains(&request.name),
             Operation::Create | Operation::Update => {
@@ -52,7 +52,7 @@ impl Plugin for NamespaceLifecycle {
         }
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    async fn mutate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         if request.operation == Operation::Delete {
             return Err(request.forbidden("this namespace may not be deleted"));
         }
@@ -60,7 +60,7 @@ impl Plugin for NamespaceLifecycle {
     }
 }
 
-fn terminating(request: &Request<'_>) -> Status {
+fn terminating(request: &AdmissionAttributes<'_>) -> Status {
     let namespace = request.namespace;
     let status = request.forbidden(format!("unable to create new content in namespace {namespace} because it is being terminated"));
     let mut details = status.details().cloned().unwrap_or_default();

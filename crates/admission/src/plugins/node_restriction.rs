@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use serde_json::Value;
-use tricorn_authz::node_of;
+use tricorn_authz::node_name_of;
 use tricorn_meta::Status;
 use tricorn_meta::json::{flag, list};
 
-use crate::{Objects, Operation, Plugin, Request};
+use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin};
 
 const NODES_GROUP: &str = "system:nodes";
 const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
@@ -46,12 +46,12 @@ impl Plugin for NodeRestriction {
         "NodeRestriction"
     }
 
-    fn validates(&self, request: &Request<'_>) -> bool {
+    fn validates(&self, request: &AdmissionAttributes<'_>) -> bool {
         request.operation != Operation::Connect && request.user.in_group(NODES_GROUP)
     }
 
-    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
-        let Some(node) = node_of(request.user) else {
+    async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
+        let Some(node) = node_name_of(request.user) else {
             return Err(request.forbidden(format!("could not determine node from user {:?}", request.user.name)));
         };
         match (request.resource.group.as_str(), request.resource.resource.as_str(), request.subresource) {
@@ -74,7 +74,7 @@ impl Plugin for NodeRestriction {
     }
 }
 
-async fn admit_pod(request: &Request<'_>, cluster: &dyn Objects, node: &str) -> Result<(), Status> {
+async fn admit_pod(request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader, node: &str) -> Result<(), Status> {
     match request.operation {
         Operation::Create => admit_mirror_pod(request, cluster, node).await,
         Operation::Delete => {
@@ -97,7 +97,7 @@ async fn admit_pod(request: &Request<'_>, cluster: &dyn Objects, node: &str) -> 
 }
 
 /// A kubelet may create only mirror pods. They must be bound to and owned by its node, and reference no other API object.
-async fn admit_mirror_pod(request: &Request<'_>, cluster: &dyn Objects, node: &str) -> Result<(), Status> {
+async fn admit_mirror_pod(request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader, node: &str) -> Result<(), Status> {
     let pod = request.new_object();
     if pod.pointer("/metadata/annotations").and_then(|a| a.get(MIRROR_ANNOTATION)).is_none() {
         return Err(
@@ -115,7 +115,7 @@ async fn admit_mirror_pod(request: &Request<'_>, cluster: &dyn Objects, node: &s
 }
 
 /// Requires that the node is the pod's only owner.
-async fn check_owner(request: &Request<'_>, cluster: &dyn Objects, node: &str) -> Result<(), Status> {
+async fn check_owner(request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader, node: &str) -> Result<(), Status> {
     let owner = match list(request.new_object(), "metadata.ownerReferences") {
         [owner] => owner,
         [] => &Value::Null,
@@ -171,7 +171,7 @@ fn contains_key(value: &Value, keys: &[&str]) -> bool {
     }
 }
 
-fn admit_pod_status(request: &Request<'_>, node: &str) -> Result<(), Status> {
+fn admit_pod_status(request: &AdmissionAttributes<'_>, node: &str) -> Result<(), Status> {
     if request.operation != Operation::Update {
         return Err(request.forbidden(format!("unexpected operation {:?}", request.operation.as_str())));
     }
@@ -196,7 +196,7 @@ fn admit_pod_status(request: &Request<'_>, node: &str) -> Result<(), Status> {
     Ok(())
 }
 
-async fn admit_eviction(request: &Request<'_>, cluster: &dyn Objects, node: &str) -> Result<(), Status> {
+async fn admit_eviction(request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader, node: &str) -> Result<(), Status> {
     if request.operation != Operation::Create {
         return Err(request.forbidden(format!("unexpected operation {:?}", request.operation.as_str())));
     }
@@ -211,7 +211,7 @@ async fn admit_eviction(request: &Request<'_>, cluster: &dyn Objects, node: &str
     Ok(())
 }
 
-fn admit_node(request: &Request<'_>, node: &str) -> Result<(), Status> {
+fn admit_node(request: &AdmissionAttributes<'_>, node: &str) -> Result<(), Status> {
     let (old, new) = (request.old_object(), request.new_object());
     let name = match request.operation {
         Operation::Create => text(new, "/metadata/name"),
@@ -263,7 +263,7 @@ fn is_reserved(label: &str) -> bool {
     !KUBELET_LABELS.contains(&label) && !of("kubelet.kubernetes.io") && !of("node.kubernetes.io")
 }
 
-fn admit_claim_status(request: &Request<'_>, node: &str) -> Result<(), Status> {
+fn admit_claim_status(request: &AdmissionAttributes<'_>, node: &str) -> Result<(), Status> {
     if request.operation != Operation::Update {
         return Err(request.forbidden(format!("unexpected operation {:?}", request.operation.as_str())));
     }
@@ -290,7 +290,7 @@ fn admit_claim_status(request: &Request<'_>, node: &str) -> Result<(), Status> {
 }
 
 /// A kubelet may request only tokens that are bound to one of its pods, for that pod's service account.
-async fn admit_token(request: &Request<'_>, cluster: &dyn Objects, node: &str) -> Result<(), Status> {
+async fn admit_token(request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader, node: &str) -> Result<(), Status> {
     let bound = request.new_object().pointer("/spec/boundObjectRef").unwrap_or(&Value::Null);
     if text(bound, "/kind") != "Pod" || text(bound, "/apiVersion") != "v1" || text(bound, "/name").is_empty() {
         return Err(request.forbidden("node requested token not bound to a pod"));
@@ -313,7 +313,7 @@ async fn admit_token(request: &Request<'_>, cluster: &dyn Objects, node: &str) -
     audience::check(request, cluster, &pod).await
 }
 
-fn admit_lease(request: &Request<'_>, node: &str) -> Result<(), Status> {
+fn admit_lease(request: &AdmissionAttributes<'_>, node: &str) -> Result<(), Status> {
     if request.namespace != NODE_LEASE_NAMESPACE {
         return Err(request.forbidden(format!("can only access leases in the {NODE_LEASE_NAMESPACE:?} system namespace")));
     }
@@ -324,7 +324,7 @@ fn admit_lease(request: &Request<'_>, node: &str) -> Result<(), Status> {
     Ok(())
 }
 
-fn admit_csi_node(request: &Request<'_>, node: &str) -> Result<(), Status> {
+fn admit_csi_node(request: &AdmissionAttributes<'_>, node: &str) -> Result<(), Status> {
     let name = if request.operation == Operation::Create { text(request.new_object(), "/metadata/name") } else { request.name };
     if name != node {
         return Err(request.forbidden("can only access CSINode with the same name as the requesting node"));
@@ -332,7 +332,7 @@ fn admit_csi_node(request: &Request<'_>, node: &str) -> Result<(), Status> {
     Ok(())
 }
 
-fn admit_resource_slice(request: &Request<'_>, node: &str) -> Result<(), Status> {
+fn admit_resource_slice(request: &AdmissionAttributes<'_>, node: &str) -> Result<(), Status> {
     let (object, verb) = match request.operation {
         Operation::Create => (request.new_object(), "create"),
         Operation::Update => (request.old_object(), "update"),

@@ -5,7 +5,7 @@ use serde_json::Value;
 use tricorn_authz::Attributes;
 use tricorn_meta::Status;
 
-use crate::{Objects, Operation, Plugin, Request};
+use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin};
 
 /// Requires `delete` on an object to change its owner references, and `update` on an owner's finalizers to set `blockOwnerDeletion`.
 pub struct OwnerReferencesPermissionEnforcement;
@@ -24,11 +24,11 @@ impl Plugin for OwnerReferencesPermissionEnforcement {
         "OwnerReferencesPermissionEnforcement"
     }
 
-    fn validates(&self, request: &Request<'_>) -> bool {
+    fn validates(&self, request: &AdmissionAttributes<'_>) -> bool {
         matches!(request.operation, Operation::Create | Operation::Update) && owners(request.new_object()) != owners(request.old_object())
     }
 
-    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         if request.operation == Operation::Update {
             let delete = Attributes {
                 namespace: request.namespace,

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use serde_json::Value;
 use tricorn_meta::{FieldError, FieldPath, Status};
 
-use crate::{Objects, Operation, Plugin, Request};
+use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin};
 use check::{Pod, Violation, containers_of, name, plural};
 use policy::{LABEL_PREFIX, Level, Policy};
 
@@ -22,7 +22,7 @@ const MAX_EXISTING_PODS: usize = 3000;
 pub struct PodSecurity;
 
 /// The JSON pointer to the pod template in a resource that has one; empty for a pod.
-fn template_pointer(request: &Request<'_>) -> Option<&'static str> {
+fn template_pointer(request: &AdmissionAttributes<'_>) -> Option<&'static str> {
     Some(match (request.resource.group.as_str(), request.resource.resource.as_str()) {
         ("", "pods") => "",
         ("", "podtemplates") => "/template",
@@ -34,7 +34,7 @@ fn template_pointer(request: &Request<'_>) -> Option<&'static str> {
     })
 }
 
-fn is_pod(request: &Request<'_>) -> bool {
+fn is_pod(request: &AdmissionAttributes<'_>) -> bool {
     request.resource.group.is_empty() && request.resource.resource == "pods"
 }
 
@@ -44,7 +44,7 @@ impl Plugin for PodSecurity {
         "PodSecurity"
     }
 
-    fn validates(&self, request: &Request<'_>) -> bool {
+    fn validates(&self, request: &AdmissionAttributes<'_>) -> bool {
         let write = matches!(request.operation, Operation::Create | Operation::Update);
         if request.writes("", "namespaces") {
             return true;
@@ -59,7 +59,7 @@ impl Plugin for PodSecurity {
         }
     }
 
-    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         if request.is("", "namespaces", "") {
             check_labels(request)?;
             return warn_about_existing_pods(request, cluster).await;
@@ -105,7 +105,7 @@ fn images(pod: &Value) -> impl Iterator<Item = (&str, &Value)> {
 }
 
 /// When the `enforce` policy of a namespace changes, warns about existing pods that violate it.
-async fn warn_about_existing_pods(request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+async fn warn_about_existing_pods(request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
     let (old, new) = (Policy::enforced(request.old_object()), Policy::enforced(request.new_object()));
     if request.operation != Operation::Update || new.level == Level::Privileged || (new.minor == old.minor && new.level <= old.level) {
         return Ok(());
@@ -118,7 +118,7 @@ async fn warn_about_existing_pods(request: &mut Request<'_>, cluster: &dyn Objec
             violators.entry(reasons.join(", ")).and_modify(|(_, others)| *others += 1).or_insert((name(&pod["metadata"]).to_owned(), 0));
         }
     };
-    let all = cluster.glance("", "pods", request.name, MAX_EXISTING_PODS, &mut visitor).await?;
+    let all = cluster.visit("", "pods", request.name, MAX_EXISTING_PODS, &mut visitor).await?;
     if all > MAX_EXISTING_PODS {
         request
             .warnings
@@ -135,7 +135,7 @@ async fn warn_about_existing_pods(request: &mut Request<'_>, cluster: &dyn Objec
 }
 
 /// Rejects new or changed PodSecurity labels that are not a valid level or version.
-fn check_labels(request: &Request<'_>) -> Result<(), Status> {
+fn check_labels(request: &AdmissionAttributes<'_>) -> Result<(), Status> {
     let labels = |object: &Value| object.pointer("/metadata/labels").and_then(Value::as_object).cloned().unwrap_or_default();
     let (old, new) = (labels(request.old_object()), labels(request.new_object()));
     let mut errors = Vec::new();

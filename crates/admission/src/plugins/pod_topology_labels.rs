@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use serde_json::Value;
 use tricorn_meta::Status;
 
-use crate::{Objects, Operation, Plugin, Request};
+use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin};
 
 const LABELS: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
 
@@ -17,12 +17,12 @@ impl Plugin for PodTopologyLabels {
         "PodTopologyLabels"
     }
 
-    fn mutates(&self, request: &Request<'_>) -> bool {
+    fn mutates(&self, request: &AdmissionAttributes<'_>) -> bool {
         request.operation == Operation::Create && (request.is("", "pods", "binding") || request.is("", "bindings", ""))
     }
 
     /// Puts the labels on the Binding. The API server's binding handler merges them into the pod.
-    async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    async fn mutate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         let target = request.new_object().pointer("/target");
         let kind = target.and_then(|t| t.get("kind")).and_then(Value::as_str).unwrap_or("Node");
         let name = target.and_then(|t| t.get("name")).and_then(Value::as_str).unwrap_or_default();

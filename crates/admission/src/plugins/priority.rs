@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use serde_json::Value;
 use tricorn_meta::Status;
 
-use crate::{Objects, Operation, Plugin, Request};
+use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin};
 
 const GROUP: &str = "scheduling.k8s.io";
 const RESOURCE: &str = "priorityclasses";
@@ -24,15 +24,15 @@ impl Plugin for Priority {
         "Priority"
     }
 
-    fn mutates(&self, request: &Request<'_>) -> bool {
+    fn mutates(&self, request: &AdmissionAttributes<'_>) -> bool {
         request.writes("", "pods")
     }
 
-    fn validates(&self, request: &Request<'_>) -> bool {
+    fn validates(&self, request: &AdmissionAttributes<'_>) -> bool {
         request.is(GROUP, RESOURCE, "")
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    async fn mutate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         if let Some(stored) = request.old_object.clone() {
             keep_resolved_fields(request, &stored);
             return Ok(());
@@ -51,7 +51,7 @@ impl Plugin for Priority {
         Ok(())
     }
 
-    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         if request.operation == Operation::Delete && SYSTEM_CLASSES.iter().any(|(name, _)| *name == request.name) {
             return Err(request.forbidden("this is a system priority class and cannot be deleted"));
         }
@@ -94,7 +94,7 @@ impl Class {
 }
 
 /// Copies the resolved fields from the stored pod if an update omits them.
-fn keep_resolved_fields(request: &mut Request<'_>, stored: &Arc<Value>) {
+fn keep_resolved_fields(request: &mut AdmissionAttributes<'_>, stored: &Arc<Value>) {
     let Some(spec) = request.object.as_mut().and_then(|pod| pod.get_mut("spec")).and_then(Value::as_object_mut) else { return };
     for field in ["priority", "preemptionPolicy"] {
         if let (None | Some(Value::Null), Some(value)) = (spec.get(field), stored.pointer(&format!("/spec/{field}"))) {
@@ -103,7 +103,7 @@ fn keep_resolved_fields(request: &mut Request<'_>, stored: &Arc<Value>) {
     }
 }
 
-async fn find(request: &Request<'_>, cluster: &dyn Objects, name: &str) -> Result<Class, Status> {
+async fn find(request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader, name: &str) -> Result<Class, Status> {
     if let Some(object) = cluster.get(GROUP, RESOURCE, "", name).await? {
         return Ok(Class::of(&object));
     }
@@ -117,14 +117,14 @@ async fn find(request: &Request<'_>, cluster: &dyn Objects, name: &str) -> Resul
 }
 
 /// The class with `globalDefault`. If there are several, the one with the lowest value.
-async fn default_class(cluster: &dyn Objects) -> Result<Option<Class>, Status> {
+async fn default_class(cluster: &dyn ClusterReader) -> Result<Option<Class>, Status> {
     let classes = cluster.list(GROUP, RESOURCE, "").await?.items;
     let defaults = classes.iter().filter(|c| c.get("globalDefault").and_then(Value::as_bool) == Some(true));
     Ok(defaults.map(|c| Class::of(c)).min_by_key(|c| c.value))
 }
 
 /// If the client set `priority` or `preemptionPolicy`, they must equal those of the class.
-fn check_client_values(request: &Request<'_>, class: &Class) -> Result<(), Status> {
+fn check_client_values(request: &AdmissionAttributes<'_>, class: &Class) -> Result<(), Status> {
     let spec = request.new_object().get("spec").unwrap_or(&Value::Null);
     if let Some(sent) = spec.get("priority").and_then(Value::as_i64)
         && sent != class.value

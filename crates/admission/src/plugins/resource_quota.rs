@@ -10,9 +10,9 @@ use serde_json::{Map, Value};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::timeout;
 use tricorn_meta::{Quantity, Status};
-use tricorn_schema::usage::{self, Amounts, amounts};
+use tricorn_schema::usage::{self, ResourceList, parse_resource_list};
 
-use crate::{Objects, Operation, Request};
+use crate::{AdmissionAttributes, ClusterReader, Operation};
 
 /// If a quota limits one of these resources, every container must specify it.
 const REQUIRED_RESOURCES: &[&str] = &["cpu", "limits.cpu", "limits.memory", "memory", "requests.cpu", "requests.memory"];
@@ -54,15 +54,12 @@ pub struct Charges {
     /// so no object exists uncharged and no charge exists without its object.
     pub quotas: Vec<Value>,
     /// The namespace's lock. Hold it until the write has finished.
-    // RENAME: namespace_lock
-    pub turn: Option<OwnedMutexGuard<()>>,
+    pub namespace_lock: Option<OwnedMutexGuard<()>>,
     /// The revision at which the namespace's quotas were listed, or `None` if no quota can apply. A quota that was written later may need to be
     /// charged too.
-    // RENAME: listed_at_revision
-    pub as_of: Option<i64>,
+    pub listed_at_revision: Option<i64>,
     /// The quotas that were not charged only because the quota controller has yet to copy a limit from their spec to their status.
-    // RENAME: pending_quotas
-    pub unsettled: Vec<Arc<Value>>,
+    pub pending_quotas: Vec<Arc<Value>>,
     /// The namespace of a new object, as it was read. If it has changed since, it may be terminating.
     pub namespace: Option<Arc<Value>>,
 }
@@ -72,12 +69,12 @@ impl ResourceQuota {
     pub const NAME: &str = "ResourceQuota";
 
     /// Charges the quotas that match the request, or rejects it.
-    pub async fn charge(&self, request: &Request<'_>, cluster: &dyn Objects) -> Result<Charges, Status> {
+    pub async fn charge(&self, request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<Charges, Status> {
         if !is_charged(request) {
             return Ok(Charges::default());
         }
         let listed = cluster.list("", "resourcequotas", request.namespace).await?;
-        let no_charges = Charges { as_of: Some(listed.revision), ..Charges::default() };
+        let no_charges = Charges { listed_at_revision: Some(listed.revision), ..Charges::default() };
         if !listed.items.iter().any(|quota| matches_scope(quota, request)) {
             return Ok(no_charges);
         }
@@ -92,11 +89,11 @@ impl ResourceQuota {
         let guard = timeout(LOCK_TIMEOUT, self.namespace_lock(request.namespace).lock_owned()).await.map_err(timed_out)?;
         // List again: earlier holders of the lock have charged the quotas.
         let listed = cluster.list("", "resourcequotas", request.namespace).await?;
-        let mut charges = Charges { turn: Some(guard), as_of: Some(listed.revision), ..Charges::default() };
+        let mut charges = Charges { namespace_lock: Some(guard), listed_at_revision: Some(listed.revision), ..Charges::default() };
         for quota in listed.items.iter().filter(|quota| matches_scope(quota, request)) {
             match charge(request, cluster, quota, requested(quota)).await? {
                 Some(charged) => charges.quotas.push(charged),
-                None if is_pending(quota, requested(quota)) => charges.unsettled.push(quota.clone()),
+                None if is_pending(quota, requested(quota)) => charges.pending_quotas.push(quota.clone()),
                 None => {}
             }
         }
@@ -105,12 +102,12 @@ impl ResourceQuota {
 }
 
 /// Whether the quota's spec limits a requested resource that its status does not list yet.
-fn is_pending(quota: &Value, requested: &Amounts) -> bool {
+fn is_pending(quota: &Value, requested: &ResourceList) -> bool {
     let names = |part: &str, name: &str| quota[part]["hard"].get(name).is_some();
     requested.iter().any(|(name, amount)| *amount > Quantity::ZERO && names("spec", name) && !names("status", name))
 }
 
-fn is_charged(request: &Request<'_>) -> bool {
+fn is_charged(request: &AdmissionAttributes<'_>) -> bool {
     let itself = request.subresource.is_empty() || request.is("", "pods", "resize");
     itself
         && !request.namespace.is_empty()
@@ -122,18 +119,18 @@ fn is_charged(request: &Request<'_>) -> bool {
         }
 }
 
-fn matches_scope(quota: &Value, request: &Request<'_>) -> bool {
-    usage::matches(quota, &request.resource.group, &request.resource.resource, request.new_object())
+fn matches_scope(quota: &Value, request: &AdmissionAttributes<'_>) -> bool {
+    usage::matches_scopes(quota, &request.resource.group, &request.resource.resource, request.new_object())
 }
 
 /// Whether the object already matched the quota's scope before this update.
-fn was_in_scope(quota: &Value, request: &Request<'_>) -> bool {
+fn was_in_scope(quota: &Value, request: &AdmissionAttributes<'_>) -> bool {
     request.operation == Operation::Update
-        && usage::matches(quota, &request.resource.group, &request.resource.resource, request.old_object())
+        && usage::matches_scopes(quota, &request.resource.group, &request.resource.resource, request.old_object())
 }
 
 /// Returns the object's total usage after the request, and its difference to the usage before.
-fn requested_usage(request: &Request<'_>) -> (Amounts, Amounts) {
+fn requested_usage(request: &AdmissionAttributes<'_>) -> (ResourceList, ResourceList) {
     let used = |object: &Value| usage::usage(&request.resource.group, &request.resource.resource, object, None);
     let total = used(request.new_object());
     let mut delta = total.clone();
@@ -146,7 +143,12 @@ fn requested_usage(request: &Request<'_>) -> (Amounts, Amounts) {
 
 /// Charges one quota. The cached quota is enough to accept a request: if it is stale, the transaction fails and the request is charged again.
 /// A rejection has no such check, so it is confirmed with a linearizable read.
-async fn charge(request: &Request<'_>, cluster: &dyn Objects, quota: &Value, requested: &Amounts) -> Result<Option<Value>, Status> {
+async fn charge(
+    request: &AdmissionAttributes<'_>,
+    cluster: &dyn ClusterReader,
+    quota: &Value,
+    requested: &ResourceList,
+) -> Result<Option<Value>, Status> {
     let rejection = match check(request, quota, requested) {
         Err(rejection) => rejection,
         checked => return checked,
@@ -159,15 +161,15 @@ async fn charge(request: &Request<'_>, cluster: &dyn Objects, quota: &Value, req
 }
 
 /// Returns the quota with its new usage, or `None` if the request adds nothing to it.
-fn check(request: &Request<'_>, quota: &Value, requested: &Amounts) -> Result<Option<Value>, Status> {
-    let hard = amounts(quota.pointer("/status/hard"));
-    let used = amounts(quota.pointer("/status/used"));
+fn check(request: &AdmissionAttributes<'_>, quota: &Value, requested: &ResourceList) -> Result<Option<Value>, Status> {
+    let hard = parse_resource_list(quota.pointer("/status/hard"));
+    let used = parse_resource_list(quota.pointer("/status/used"));
     if request.operation == Operation::Create
         && let Err(missing) = check_required_resources(request, &hard)
     {
         return Err(request.forbidden(format!("failed quota: {}: {missing}", name(quota))));
     }
-    let mut limited: Amounts =
+    let mut limited: ResourceList =
         requested.iter().filter(|(name, amount)| hard.contains_key(*name) && !amount.is_zero()).map(|(n, a)| (n.clone(), *a)).collect();
     if request.subresource == "resize"
         && request.old_object().pointer("/spec/nodeName").is_some()
@@ -195,7 +197,7 @@ fn check(request: &Request<'_>, quota: &Value, requested: &Amounts) -> Result<Op
         new_used.insert(name.clone(), sum.to_string().into());
     }
     if !exceeded.is_empty() {
-        let format = |of: &Amounts| format_amounts(of, &exceeded);
+        let format = |of: &ResourceList| format_amounts(of, &exceeded);
         let why = format!(
             "exceeded quota: {}, requested: {}, used: {}, limited: {}",
             name(quota),
@@ -211,13 +213,13 @@ fn check(request: &Request<'_>, quota: &Value, requested: &Amounts) -> Result<Op
 }
 
 /// Formats the named amounts as `cpu=1,memory=1Gi`.
-fn format_amounts(amounts: &Amounts, names: &[&str]) -> String {
+fn format_amounts(amounts: &ResourceList, names: &[&str]) -> String {
     let parts: Vec<String> = names.iter().map(|name| format!("{name}={}", amounts.get(*name).copied().unwrap_or(Quantity::ZERO))).collect();
     parts.join(",")
 }
 
 /// Fails if a container does not specify a resource that the quota limits, since it could not be counted. Pod-level resources are exempt.
-fn check_required_resources(request: &Request<'_>, hard: &Amounts) -> Result<(), String> {
+fn check_required_resources(request: &AdmissionAttributes<'_>, hard: &ResourceList) -> Result<(), String> {
     if !request.is("", "pods", "") {
         return Ok(());
     }
@@ -230,7 +232,7 @@ fn check_required_resources(request: &Request<'_>, hard: &Amounts) -> Result<(),
     for container in
         ["/spec/containers", "/spec/initContainers"].into_iter().filter_map(|p| pod.pointer(p).and_then(Value::as_array)).flatten()
     {
-        let own = usage::computed(container);
+        let own = usage::compute_resource_usage(container);
         let name = container.get("name").and_then(Value::as_str).unwrap_or_default();
         for resource in required.iter().filter(|resource| !own.contains_key(**resource)) {
             missing.entry(resource).or_default().push(name);
@@ -248,7 +250,7 @@ fn has_pod_level_resources(pod: &Value) -> bool {
     let parts = ["/spec/resources/requests", "/spec/resources/limits"];
     parts
         .iter()
-        .flat_map(|part| amounts(pod.pointer(part)))
+        .flat_map(|part| parse_resource_list(pod.pointer(part)))
         .any(|(name, _)| matches!(name.as_str(), "cpu" | "memory") || name.starts_with("hugepages-"))
 }
 
@@ -261,6 +263,6 @@ mod tests {
     fn a_quota_is_pending_for_a_requested_resource_that_its_status_lacks() {
         let quota = json!({"spec": {"hard": {"pods": "9", "services": "9"}}, "status": {"hard": {"pods": "9"}}});
         let requests = [json!({"pods": "1"}), json!({"secrets": "1"}), json!({"services": "0"}), json!({"services": "1"})];
-        assert_eq!(requests.map(|requested| is_pending(&quota, &amounts(Some(&requested)))), [false, false, false, true]);
+        assert_eq!(requests.map(|requested| is_pending(&quota, &parse_resource_list(Some(&requested)))), [false, false, false, true]);
     }
 }

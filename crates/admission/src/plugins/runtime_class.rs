@@ -5,16 +5,16 @@ use serde_json::Value;
 use tricorn_meta::Status;
 use tricorn_meta::json::{int, list, set, text};
 
-use crate::{Objects, Plugin, Request};
+use crate::{AdmissionAttributes, ClusterReader, Plugin};
 
 /// Adds the overhead, node selector and tolerations of its RuntimeClass to a new pod.
 pub struct RuntimeClass;
 
-fn class_name<'r>(request: &'r Request<'_>) -> &'r str {
+fn class_name<'r>(request: &'r AdmissionAttributes<'_>) -> &'r str {
     request.new_object().pointer("/spec/runtimeClassName").and_then(Value::as_str).unwrap_or_default()
 }
 
-async fn find(request: &Request<'_>, cluster: &dyn Objects) -> Result<std::sync::Arc<Value>, Status> {
+async fn find(request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<std::sync::Arc<Value>, Status> {
     let name = class_name(request);
     let found = match cluster.get("node.k8s.io", "runtimeclasses", "", name).await? {
         Some(class) => Some(class),
@@ -29,15 +29,15 @@ impl Plugin for RuntimeClass {
         "RuntimeClass"
     }
 
-    fn mutates(&self, request: &Request<'_>) -> bool {
+    fn mutates(&self, request: &AdmissionAttributes<'_>) -> bool {
         request.creates("", "pods") && !class_name(request).is_empty()
     }
 
-    fn validates(&self, request: &Request<'_>) -> bool {
+    fn validates(&self, request: &AdmissionAttributes<'_>) -> bool {
         request.creates("", "pods") && request.new_object().pointer("/spec/overhead").is_some_and(|o| !o.is_null())
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    async fn mutate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         let class = find(request, cluster).await?;
         set_overhead(request, &class)?;
         let Some(scheduling) = class.get("scheduling").filter(|s| !s.is_null()) else { return Ok(()) };
@@ -48,7 +48,7 @@ impl Plugin for RuntimeClass {
         Ok(())
     }
 
-    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         let without = "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
         if class_name(request).is_empty() {
             return Err(request.forbidden(without));
@@ -64,7 +64,7 @@ impl Plugin for RuntimeClass {
     }
 }
 
-fn set_overhead(request: &mut Request<'_>, class: &Value) -> Result<(), Status> {
+fn set_overhead(request: &mut AdmissionAttributes<'_>, class: &Value) -> Result<(), Status> {
     let Some(fixed) = class.pointer("/overhead/podFixed").filter(|f| f.as_object().is_some_and(|f| !f.is_empty())) else { return Ok(()) };
     let sent = request.new_object().pointer("/spec/overhead").filter(|o| o.as_object().is_some_and(|o| !o.is_empty()));
     if sent.is_some_and(|sent| sent != fixed) {
@@ -99,7 +99,7 @@ fn covers(wide: &Value, narrow: &Value) -> bool {
     of_value && is_open_or_same("key") && is_open_or_same("effect") && seconds(wide) >= seconds(narrow)
 }
 
-fn merge_selector(request: &mut Request<'_>, scheduling: &Value) -> Result<(), Status> {
+fn merge_selector(request: &mut AdmissionAttributes<'_>, scheduling: &Value) -> Result<(), Status> {
     let Some(selector) = scheduling.get("nodeSelector").and_then(Value::as_object).filter(|s| !s.is_empty()) else { return Ok(()) };
     let own = request.new_object().pointer("/spec/nodeSelector");
     let conflict = selector.iter().find(|(key, value)| own.and_then(|o| o.get(key.as_str())).is_some_and(|own| own != *value));

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use tricorn_meta::Status;
 
 use super::node_restriction::references_secrets;
-use crate::{Objects, Operation, Plugin, Request};
+use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin};
 
 const DEFAULT_ACCOUNT: &str = "default";
 const VOLUME_PREFIX: &str = "kube-api-access-";
@@ -50,7 +50,7 @@ fn is_mirror(pod: &Value) -> bool {
 }
 
 /// Whether the request adds ephemeral containers to a pod.
-fn adds_ephemeral_containers(request: &Request<'_>) -> bool {
+fn adds_ephemeral_containers(request: &AdmissionAttributes<'_>) -> bool {
     request.operation == Operation::Update && request.is("", "pods", "ephemeralcontainers")
 }
 
@@ -60,15 +60,15 @@ impl Plugin for ServiceAccount {
         "ServiceAccount"
     }
 
-    fn mutates(&self, request: &Request<'_>) -> bool {
+    fn mutates(&self, request: &AdmissionAttributes<'_>) -> bool {
         request.creates("", "pods")
     }
 
-    fn validates(&self, request: &Request<'_>) -> bool {
+    fn validates(&self, request: &AdmissionAttributes<'_>) -> bool {
         request.creates("", "pods") || adds_ephemeral_containers(request)
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    async fn mutate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         if is_mirror(request.new_object()) {
             return validate_mirror(request);
         }
@@ -94,7 +94,7 @@ impl Plugin for ServiceAccount {
         Ok(())
     }
 
-    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         let pod = request.new_object();
         if is_mirror(pod) && !adds_ephemeral_containers(request) {
             return validate_mirror(request);
@@ -115,7 +115,7 @@ impl Plugin for ServiceAccount {
 }
 
 /// Enforces `kubernetes.io/enforce-mountable-secrets`: the pod may use only the Secrets that its account lists.
-fn check_mountable_secrets(request: &Request<'_>, account: &Value, name: &str) -> Result<(), Status> {
+fn check_mountable_secrets(request: &AdmissionAttributes<'_>, account: &Value, name: &str) -> Result<(), Status> {
     if adds_ephemeral_containers(request) {
         // The rest of the pod was checked when it was created.
         return check_env_secrets(request, account, name, "ephemeral container", "/spec/ephemeralContainers");
@@ -145,7 +145,7 @@ fn check_mountable_secrets(request: &Request<'_>, account: &Value, name: &str) -
 }
 
 /// Checks the Secrets in the `env` and `envFrom` of the containers at the JSON pointer `containers`.
-fn check_env_secrets(request: &Request<'_>, account: &Value, name: &str, kind: &str, containers: &str) -> Result<(), Status> {
+fn check_env_secrets(request: &AdmissionAttributes<'_>, account: &Value, name: &str, kind: &str, containers: &str) -> Result<(), Status> {
     for container in list(request.new_object(), containers) {
         let variables = list(container, "/env").iter();
         let variables = variables.map(|env| (format!("envVar {}", text(env, "/name")), text(env, "/valueFrom/secretKeyRef/name")));
@@ -169,7 +169,7 @@ fn list<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
     value.pointer(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
-async fn find(request: &Request<'_>, cluster: &dyn Objects, name: &str) -> Result<std::sync::Arc<Value>, Status> {
+async fn find(request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader, name: &str) -> Result<std::sync::Arc<Value>, Status> {
     let namespace = request.namespace;
     let lookup_error = |why: String| request.forbidden(format!("error looking up service account {namespace}/{name}: {why}"));
     let name_errors = tricorn_meta::names::path_segment(name);
@@ -184,7 +184,7 @@ async fn find(request: &Request<'_>, cluster: &dyn Objects, name: &str) -> Resul
 }
 
 /// A mirror pod represents a static pod, which must not depend on API objects.
-fn validate_mirror(request: &Request<'_>) -> Result<(), Status> {
+fn validate_mirror(request: &AdmissionAttributes<'_>) -> Result<(), Status> {
     let pod = request.new_object();
     if !text(pod, "/spec/serviceAccountName").is_empty() {
         return Err(request.forbidden("a mirror pod may not reference service accounts"));

@@ -4,12 +4,12 @@ use async_trait::async_trait;
 use serde_json::{Value, json};
 use tricorn_meta::Status;
 
-use crate::{Objects, Operation, Plugin, Request};
+use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin};
 
 /// Adds a finalizer to new claims, volumes and VolumeAttributesClasses, so that they are not removed while in use.
 pub struct StorageObjectInUseProtection;
 
-fn finalizer(request: &Request<'_>) -> Option<&'static str> {
+fn finalizer(request: &AdmissionAttributes<'_>) -> Option<&'static str> {
     if request.operation != Operation::Create || !request.subresource.is_empty() {
         return None;
     }
@@ -27,11 +27,11 @@ impl Plugin for StorageObjectInUseProtection {
         "StorageObjectInUseProtection"
     }
 
-    fn mutates(&self, request: &Request<'_>) -> bool {
+    fn mutates(&self, request: &AdmissionAttributes<'_>) -> bool {
         finalizer(request).is_some()
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, _cluster: &dyn Objects) -> Result<(), Status> {
+    async fn mutate(&self, request: &mut AdmissionAttributes<'_>, _cluster: &dyn ClusterReader) -> Result<(), Status> {
         let Some(finalizer) = finalizer(request) else { return Ok(()) };
         let Some(metadata) = request.object.as_mut().and_then(|o| tricorn_meta::json::ensure_object(o, "metadata")) else { return Ok(()) };
         let finalizers = metadata.entry("finalizers").or_insert_with(|| json!([]));

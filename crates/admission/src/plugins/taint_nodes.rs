@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use serde_json::json;
 use tricorn_meta::Status;
 
-use crate::{Objects, Plugin, Request};
+use crate::{AdmissionAttributes, ClusterReader, Plugin};
 
 /// Adds the `not-ready` taint to new nodes, so that no pod is scheduled to a node before it reports ready.
 pub struct TaintNodesByCondition;
@@ -15,11 +15,11 @@ impl Plugin for TaintNodesByCondition {
         "TaintNodesByCondition"
     }
 
-    fn mutates(&self, request: &Request<'_>) -> bool {
+    fn mutates(&self, request: &AdmissionAttributes<'_>) -> bool {
         request.creates("", "nodes")
     }
 
-    async fn mutate(&self, request: &mut Request<'_>, _cluster: &dyn Objects) -> Result<(), Status> {
+    async fn mutate(&self, request: &mut AdmissionAttributes<'_>, _cluster: &dyn ClusterReader) -> Result<(), Status> {
         let Some(node) = request.object.as_mut() else { return Ok(()) };
         let spec = tricorn_meta::json::ensure_object(node, "spec");
         let Some(spec) = spec else { return Ok(()) };

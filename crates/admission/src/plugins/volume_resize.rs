@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use serde_json::Value;
 use tricorn_meta::{Quantity, Status};
 
-use crate::{Objects, Operation, Plugin, Request};
+use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin};
 
 const LEGACY_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
@@ -21,11 +21,11 @@ impl Plugin for PersistentVolumeClaimResize {
         "PersistentVolumeClaimResize"
     }
 
-    fn validates(&self, request: &Request<'_>) -> bool {
+    fn validates(&self, request: &AdmissionAttributes<'_>) -> bool {
         request.operation == Operation::Update && request.is("", "persistentvolumeclaims", "")
     }
 
-    async fn validate(&self, request: &mut Request<'_>, cluster: &dyn Objects) -> Result<(), Status> {
+    async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         let (old, new) = (request.old_object(), request.new_object());
         match (size(old), size(new)) {
             (Some(old), Some(new)) if new > old => {}

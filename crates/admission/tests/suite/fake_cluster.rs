@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use serde_json::{Value, json};
-use tricorn_admission::{Chain, Charges, List, Objects, Operation, Request};
+use tricorn_admission::{AdmissionAttributes, Chain, Charges, ClusterReader, ObjectList, Operation};
 use tricorn_authz::{Attributes, Authorizer, Decision};
 use tricorn_meta::{GroupVersionKind, GroupVersionResource, Status, UserInfo};
 
@@ -64,7 +64,7 @@ impl FakeCluster {
 }
 
 #[async_trait]
-impl Objects for FakeCluster {
+impl ClusterReader for FakeCluster {
     async fn get(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Option<Arc<Value>>, Status> {
         Ok(if self.is_cache_stale { None } else { self.read(group, resource, namespace, name) })
     }
@@ -73,10 +73,10 @@ impl Objects for FakeCluster {
         Ok(self.read(group, resource, namespace, name))
     }
 
-    async fn list(&self, group: &str, resource: &str, namespace: &str) -> Result<List, Status> {
+    async fn list(&self, group: &str, resource: &str, namespace: &str) -> Result<ObjectList, Status> {
         let objects = self.objects.lock().unwrap();
         let of = |k: &&Key| k.0 == group && k.1 == resource && (namespace.is_empty() || k.2 == namespace);
-        Ok(List { items: objects.keys().filter(of).map(|k| Arc::clone(&objects[k])).collect(), revision: 0 })
+        Ok(ObjectList { items: objects.keys().filter(of).map(|k| Arc::clone(&objects[k])).collect(), revision: 0 })
     }
 
     fn authorize(&self, request: &Attributes<'_>) -> Decision {
@@ -138,11 +138,11 @@ pub async fn admit_with(chain: &Chain, cluster: &FakeCluster, input: TestRequest
     let namespace = text("/metadata/namespace");
     let own_name = text("/metadata/name");
     let name = if input.name.is_empty() { own_name.as_str() } else { input.name };
-    let mut request = Request {
+    let mut request = AdmissionAttributes {
         subresource: input.subresource,
         object: input.new,
         old_object: input.old.map(Arc::new),
-        ..Request::new(
+        ..AdmissionAttributes::new(
             input.operation,
             GroupVersionKind::new(input.group, "v1", ""),
             GroupVersionResource::new(input.group, "v1", input.resource),

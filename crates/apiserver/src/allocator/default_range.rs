@@ -18,7 +18,7 @@ const EVENT_SOURCE: &str = "kubernetes-service-cidr-controller";
 pub(super) async fn maintain(allocator: Arc<ServiceAllocator>) {
     let ranges = &allocator.ranges;
     let cache = allocator.storage.registry.cache(ranges);
-    let mut changes = cache.changes();
+    let mut changes = cache.subscribe();
     let mut warned = false;
     loop {
         // Mark before reading the cache, so that a change during this pass triggers another.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
 use tricorn_meta::{FieldError, FieldPath, Status};
-use tricorn_registry::{Beside, Version};
+use tricorn_registry::{ExtraOps, Freshness};
 
 /// The node port range.
 const PORTS: RangeInclusive<u32> = 30000..=32767;
@@ -128,7 +128,7 @@ impl ServiceAllocator {
         for is_last_pass in [false, true] {
             if is_last_pass {
                 // Bring the cache up to date, so that released ports look free.
-                self.storage.list_all(ports, Version::Latest).await?;
+                self.storage.list_all(ports, Freshness::Latest).await?;
             }
             for port in random_order(*PORTS.start()..*PORTS.end() + 1, STATIC_PORTS).map(i64::from).filter(is_free) {
                 match self.take_node_port(write, service, port, held).await {
@@ -149,8 +149,8 @@ impl ServiceAllocator {
 }
 
 /// A node port has no preconditions.
-async fn no_conditions() -> Result<Beside, Status> {
-    Ok(Beside::default())
+async fn no_conditions() -> Result<ExtraOps, Status> {
+    Ok(ExtraOps::default())
 }
 
 /// Builds the object that records a node port. It is not served; its metadata is for anyone who reads the store.

@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use tricorn_meta::{ServiceAddresses, Status};
-use tricorn_registry::{Beside, Object, StoredResource, Version};
+use tricorn_registry::{ExtraOps, Freshness, Object, StoredResource};
 
 /// The name of the default ServiceCIDR.
 pub(super) const DEFAULT: &str = "kubernetes";
@@ -16,7 +16,7 @@ const MAX_STATIC_ADDRESSES: u32 = 256;
 
 /// All addresses of a range, in the order in which they are assigned at random.
 pub(super) fn candidates(block: &ServiceAddresses) -> impl Iterator<Item = Ipv4Addr> {
-    let numbers = block.numbers();
+    let numbers = block.range();
     let size = numbers.end.saturating_sub(numbers.start).saturating_add(2);
     let reserved = if size <= MIN_STATIC_ADDRESSES { 0 } else { (size / 16).clamp(MIN_STATIC_ADDRESSES, MAX_STATIC_ADDRESSES) };
     random_order(numbers, reserved).map(Ipv4Addr::from_bits)
@@ -31,9 +31,9 @@ pub(super) struct ReadyRange {
 
 impl ReadyRange {
     /// The precondition that the ServiceCIDR is unchanged, so that nothing is allocated from one that is being deleted.
-    pub(super) fn condition(&self, ranges: &StoredResource) -> Beside {
-        let mut conditions = Beside::default();
-        conditions.unchanged(ranges, "", &self.name, self.revision);
+    pub(super) fn condition(&self, ranges: &StoredResource) -> ExtraOps {
+        let mut conditions = ExtraOps::default();
+        conditions.require_unchanged(ranges, "", &self.name, self.revision);
         conditions
     }
 }
@@ -56,8 +56,8 @@ impl ServiceAllocator {
     /// Returns the first result of `find` over the ready ranges. A miss is retried with a consistent read, so a stale cache never fails a
     /// request.
     pub(super) async fn find_in_ready_ranges<T>(&self, find: impl Fn(&ReadyRange) -> Option<T>) -> Result<Option<T>, Status> {
-        for version in [Version::Any, Version::Latest] {
-            if version == Version::Latest {
+        for version in [Freshness::Any, Freshness::Latest] {
+            if version == Freshness::Latest {
                 // Bring the cache up to date, so that released addresses look free.
                 self.storage.list_all(&self.addresses, version).await?;
             }
@@ -101,7 +101,7 @@ mod tests {
             let (early, late) = given.split_at(count - reserved);
             assert!(late.iter().max() <= early.iter().min(), "{cidr}");
             given.sort_unstable();
-            assert_eq!(given, block.numbers().collect::<Vec<_>>(), "{cidr}");
+            assert_eq!(given, block.range().collect::<Vec<_>>(), "{cidr}");
         }
     }
 }

@@ -10,7 +10,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tricorn_meta::{Status, Timestamp};
-use tricorn_registry::{Object, Step, StoredResource, Version, WriteOptions};
+use tricorn_registry::{Freshness, Object, StoredResource, UpdateAction, WriteOptions};
 
 /// How often the repair loop runs.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(180);
@@ -43,8 +43,9 @@ impl ServiceAllocator {
     fn delete_allocation<'a>(&'a self, allocation: &'a Allocation, precondition: Precondition<'a>) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let Allocation { resource, name } = allocation;
-            let change = |current: Arc<Object>| async move { Ok(if precondition(&current) { Step::Delete } else { Step::Keep }) };
-            match self.storage.registry.update(resource, "", name, WriteOptions::default(), change).await {
+            let change =
+                |current: Arc<Object>| async move { Ok(if precondition(&current) { UpdateAction::Delete } else { UpdateAction::Keep }) };
+            match self.storage.registry.guaranteed_update(resource, "", name, WriteOptions::default(), change).await {
                 Err(err) if !err.is_not_found() => {
                     tracing::warn!(resource = %resource.plural, name, error = %err, "failed to release a Service allocation; the repair loop will retry");
                 }
@@ -98,18 +99,18 @@ impl ServiceAllocator {
 
     /// Returns the step that deletes `object`. An IPAddress that a Service still uses is replaced by a new one instead, so that the address
     /// is never free.
-    pub(crate) async fn delete_step(&self, target: Target<'_>, object: &Object) -> Result<Step, Status> {
+    pub(crate) async fn delete_step(&self, target: Target<'_>, object: &Object) -> Result<UpdateAction, Status> {
         if target.handler.stored != self.addresses {
-            return Ok(Step::Delete);
+            return Ok(UpdateAction::Delete);
         }
         let parent = &object.value()["spec"]["parentRef"];
         let part = |field: &str| parent[field].as_str().unwrap_or_default();
         match self.storage.registry.read(&services(), part("namespace"), part("name")).await {
             Ok(service) if service_spec::used_addresses(service.value()).iter().any(|used| used == object.name()) => {
-                Ok(Step::Put(ip_address(service.namespace(), service.name(), service.uid(), object.name())))
+                Ok(UpdateAction::Put(ip_address(service.namespace(), service.name(), service.uid(), object.name())))
             }
             Err(err) if !err.is_not_found() => Err(err),
-            _ => Ok(Step::Delete),
+            _ => Ok(UpdateAction::Delete),
         }
     }
 
@@ -131,9 +132,9 @@ impl ServiceAllocator {
         let change = |current: Arc<Object>| async move {
             let mut adopted = current.value().clone();
             adopted["metadata"]["labels"][OWNER_LABEL] = service.uid().into();
-            Ok(if current.revision() == address.revision() { Step::Put(adopted) } else { Step::Keep })
+            Ok(if current.revision() == address.revision() { UpdateAction::Put(adopted) } else { UpdateAction::Keep })
         };
-        self.storage.registry.update(&self.addresses, "", address.name(), WriteOptions::default(), change).await.map(drop)
+        self.storage.registry.guaranteed_update(&self.addresses, "", address.name(), WriteOptions::default(), change).await.map(drop)
     }
 
     /// Releases the allocations of a deleted Service. Concurrent writers release their own, and the repair loop gets the rest.
@@ -165,8 +166,8 @@ pub(super) async fn repair(allocator: Arc<ServiceAllocator>) {
 pub(super) async fn repair_once(allocator: &ServiceAllocator, now: Timestamp) -> Result<(), Status> {
     for resource in [&allocator.addresses, &allocator.ports] {
         // List allocations first, so that no Service created after its allocation is missed.
-        let allocations = allocator.storage.list_all(resource, Version::Latest).await?;
-        let services = allocator.storage.list_all(&services(), Version::Latest).await?;
+        let allocations = allocator.storage.list_all(resource, Freshness::Latest).await?;
+        let services = allocator.storage.list_all(&services(), Freshness::Latest).await?;
         let in_use: HashMap<&str, Vec<Allocation>> =
             services.iter().map(|service| (service.uid(), allocator.of(service.value()))).collect();
         for one in &allocations {

@@ -9,7 +9,7 @@ use crate::testing::{TestApi, within};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tricorn_meta::UserInfo;
-use tricorn_registry::{ListQuery, Paged, Step, WriteOptions};
+use tricorn_registry::{ListOutcome, ListQuery, UpdateAction, WriteOptions};
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 
@@ -20,7 +20,7 @@ fn node_port(name: &str, node_port: i64) -> Value {
 /// The names of all allocations of a resource.
 async fn allocated(api: &TestApi, resource: &StoredResource) -> Vec<String> {
     match api.server.storage.registry.list(resource, &ListQuery::default()).await.unwrap() {
-        Paged::Page(listing) => listing.objects.iter().map(|one| one.name().to_owned()).collect(),
+        ListOutcome::Page(listing) => listing.objects.iter().map(|one| one.name().to_owned()).collect(),
         other => panic!("{other:?}"),
     }
 }
@@ -116,9 +116,9 @@ async fn interfere(api: &TestApi) {
     let change = |old: Arc<tricorn_registry::Object>| async move {
         let mut next = old.value().clone();
         next["metadata"]["annotations"]["at"] = json!(old.revision().to_string());
-        Ok(Step::Put(next))
+        Ok(UpdateAction::Put(next))
     };
-    api.server.storage.registry.update(&stored, "default", "a", WriteOptions::default(), change).await.unwrap();
+    api.server.storage.registry.guaranteed_update(&stored, "default", "a", WriteOptions::default(), change).await.unwrap();
 }
 
 /// The ports that each attempt requests, and the node ports that the Service ends up with.
@@ -216,7 +216,7 @@ async fn a_create_finishes_after_its_client_disconnects() {
     let api = TestApi::start().await;
     let services = api.server.storage.registry.cache(&StoredResource::builtin("", "services", true));
     let taken = api.server.storage.registry.cache(&api.server.pipeline.allocator.ports);
-    let (mut made, mut taking) = (services.changes(), taken.changes());
+    let (mut made, mut taking) = (services.subscribe(), taken.subscribe());
     let many = with_ports("a", 100);
     tokio::select! {
         _ = api.post(SERVICES, &many) => {}
@@ -405,7 +405,12 @@ async fn an_address_in_use_stays_allocated() {
     assert_eq!(allocated(&api, addresses).await, [address]);
     // The allocations are missing from the store.
     for (resource, name) in [(addresses, address), (&api.server.pipeline.allocator.ports, "30001")] {
-        api.server.storage.registry.update(resource, "", name, WriteOptions::default(), |_| async { Ok(Step::Delete) }).await.unwrap();
+        api.server
+            .storage
+            .registry
+            .guaranteed_update(resource, "", name, WriteOptions::default(), |_| async { Ok(UpdateAction::Delete) })
+            .await
+            .unwrap();
         assert!(allocated(&api, resource).await.is_empty());
     }
     repair_once(&api.server.pipeline.allocator, object_meta::now()).await.unwrap();
@@ -439,7 +444,7 @@ async fn the_default_range_is_recreated_after_deletion() {
     let api = TestApi::start().await;
     let keeping = tokio::spawn(default_range::maintain(api.server.pipeline.allocator.clone()));
     let cache = api.server.storage.registry.cache(&api.server.pipeline.allocator.ranges);
-    let (path, mut changes, mut last) = (format!("{RANGES}/kubernetes"), cache.changes(), String::new());
+    let (path, mut changes, mut last) = (format!("{RANGES}/kubernetes"), cache.subscribe(), String::new());
     for _ in 0..3 {
         within(changes.wait_for(|_| cache.all().iter().any(|range| range.uid() != last))).await.unwrap();
         let (code, range) = api.get(&path, "application/json").await;
@@ -477,7 +482,12 @@ async fn imported_addresses_are_released_with_their_services() {
     let mut service = node_port("a", 30001);
     service["spec"]["clusterIP"] = json!("10.43.0.7");
     api.create(SERVICES, &service).await;
-    server.storage.registry.update(addresses, "", "10.43.0.7", WriteOptions::default(), async |_| Ok(Step::Delete)).await.unwrap();
+    server
+        .storage
+        .registry
+        .guaranteed_update(addresses, "", "10.43.0.7", WriteOptions::default(), async |_| Ok(UpdateAction::Delete))
+        .await
+        .unwrap();
     for (address, manager) in [("10.43.0.7", "ipallocator.k8s.io"), ("10.43.0.8", "ipallocator.k8s.io"), ("10.43.0.9", "hand")] {
         let mut imported = ip_address("default", "a", "", address);
         imported["metadata"]["labels"] = json!({"ipaddress.kubernetes.io/managed-by": manager});

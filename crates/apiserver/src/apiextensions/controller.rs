@@ -18,8 +18,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 use tricorn_meta::{Status, UserInfo};
-use tricorn_registry::{Object, Predicate, Step, Version, Watch, WriteOptions};
-use tricorn_schema::kinds::is_guarded;
+use tricorn_registry::{Freshness, Object, Predicate, UpdateAction, Watch, WriteOptions};
+use tricorn_schema::kinds::is_protected_group;
 
 /// The delay before a failure is retried. Unfinished cleanups are polled at this interval too, because removing an object's finalizer does
 /// not change the CRD.
@@ -50,7 +50,7 @@ async fn run_once<L>(resources: &CustomResources, leadership: &mut watch::Receiv
 /// Reconciles all CRDs whenever one changes or the leader does.
 async fn run_reconciler<L>(pipeline: &WritePipeline, leadership: &mut watch::Receiver<L>, is_leader: fn(&L) -> bool) -> Result<(), Status> {
     let stored = crd_resource();
-    let (mut all, _, mut changes) = pipeline.storage.registry.watch_list(&stored, None, Version::Any, Predicate::all()).await?;
+    let (mut all, _, mut changes) = pipeline.storage.registry.watch_list(&stored, None, Freshness::Any, Predicate::all()).await?;
     let cache = pipeline.storage.registry.cache(&stored);
     let mut failing = HashSet::new();
     loop {
@@ -120,7 +120,7 @@ async fn write_status(pipeline: &WritePipeline, crd: &Arc<Object>, next: &Value)
     // A CRD that has changed is reconciled again when its event arrives.
     let change = |current: Arc<Object>| async move {
         if current.revision() != crd.revision() {
-            return Ok(Step::Keep);
+            return Ok(UpdateAction::Keep);
         }
         let mut whole = current.value().clone();
         // Pretend that the empty list existed, so that no field manager owns the list itself.
@@ -130,9 +130,9 @@ async fn write_status(pipeline: &WritePipeline, crd: &Arc<Object>, next: &Value)
         }
         whole["status"] = next.clone();
         pipeline.track_managed_fields(target, Some(&before), &mut whole, parameters);
-        Ok(Step::Put(whole))
+        Ok(UpdateAction::Put(whole))
     };
-    match pipeline.storage.registry.update(&crd_resource(), "", crd.name(), WriteOptions::default(), change).await {
+    match pipeline.storage.registry.guaranteed_update(&crd_resource(), "", crd.name(), WriteOptions::default(), change).await {
         Err(err) if !err.is_not_found() => Err(err),
         _ => Ok(()),
     }
@@ -161,7 +161,7 @@ fn desired_status(crd: &Value, naming: &NamingResult) -> Value {
 
 /// The approval condition of a CRD in a protected Kubernetes group. Validation rejects such CRDs without the annotation.
 fn approval(crd: &Value) -> Option<(bool, &'static str, String)> {
-    let is_guarded = crd["spec"]["group"].as_str().is_some_and(is_guarded);
+    let is_guarded = crd["spec"]["group"].as_str().is_some_and(is_protected_group);
     let note = crd["metadata"]["annotations"]["api-approved.kubernetes.io"].as_str().filter(|_| is_guarded)?;
     Some(if note.starts_with("unapproved") {
         (false, "UnapprovedAnnotation", format!("not approved: {note:?}"))
@@ -177,14 +177,14 @@ async fn finalize(pipeline: &WritePipeline, crd: &Arc<Object>) -> Result<bool, S
         return Ok(true);
     }
     if let Some(handler) = stored_handler(&pipeline.storage.handlers.load_full(), crd) {
-        let objects = pipeline.storage.list_all(&handler.stored, Version::Latest).await?;
+        let objects = pipeline.storage.list_all(&handler.stored, Freshness::Latest).await?;
         // Check the UID after listing, or the objects could belong to a newer CRD of the same name.
         match pipeline.storage.registry.read(&crd_resource(), "", crd.name()).await {
             Ok(current) if current.uid() == crd.uid() => delete_objects(pipeline, &handler, objects).await?,
             Err(err) if !err.is_not_found() => return Err(err),
             _ => return Ok(true),
         }
-        let left = pipeline.storage.list_all(&handler.stored, Version::Latest).await?.len();
+        let left = pipeline.storage.list_all(&handler.stored, Freshness::Latest).await?.len();
         if left > 0 {
             tracing::debug!(definition = crd.name(), left, "waiting for custom objects to be deleted");
             let mut waiting = crd.value()["status"].clone();
@@ -195,15 +195,15 @@ async fn finalize(pipeline: &WritePipeline, crd: &Arc<Object>) -> Result<bool, S
     }
     let change = |current: Arc<Object>| async move {
         if current.uid() != crd.uid() {
-            return Ok(Step::Keep);
+            return Ok(UpdateAction::Keep);
         }
         let mut next = current.value().clone();
         let left: Vec<_> = object_meta::finalizers(&next).into_iter().filter(|name| name != CLEANUP_FINALIZER).collect();
         object_meta::set_finalizers(&mut next, left);
         condition(&mut next["status"], TERMINATING, false, "InstanceDeletionCompleted", "removed all instances");
-        Ok(if object_meta::is_removable(&next) { Step::Delete } else { Step::Put(next) })
+        Ok(if object_meta::is_removable(&next) { UpdateAction::Delete } else { UpdateAction::Put(next) })
     };
-    match pipeline.storage.registry.update(&crd_resource(), "", crd.name(), WriteOptions::default(), change).await {
+    match pipeline.storage.registry.guaranteed_update(&crd_resource(), "", crd.name(), WriteOptions::default(), change).await {
         Err(err) if !err.is_not_found() => Err(err),
         _ => Ok(true),
     }

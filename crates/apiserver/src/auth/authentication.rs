@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 use tricorn_meta::{Status, Timestamp, UserInfo};
 use tricorn_pki::{Claims, TokenError, Verifier};
-use tricorn_registry::{Object, Version};
+use tricorn_registry::{Freshness, Object};
 
 const AUTHENTICATED: &str = "system:authenticated";
 const BAD_TOKEN: &str = "invalid bearer token";
@@ -172,11 +172,11 @@ async fn service_account(storage: &Storage, claims: &Claims) -> Result<UserInfo,
 async fn check_bound_object(storage: &Storage, resource: &str, namespace: &str, name: &str, uid: &str) -> Result<(), Status> {
     let handler = storage.core(resource)?;
     let is_account = resource == "serviceaccounts";
-    for version in [Version::Any, Version::Latest] {
+    for version in [Freshness::Any, Freshness::Latest] {
         match storage.registry.get(&handler.stored, namespace, name, version).await {
             Ok(object) if object.uid() == uid && !is_overdue(&object) => return Ok(()),
             Ok(_) => {}
-            Err(err) if err.is_not_found() && is_account && matches!(version, Version::Latest) => {
+            Err(err) if err.is_not_found() && is_account && matches!(version, Freshness::Latest) => {
                 return Err(invalid_token(err.message()));
             }
             Err(err) if err.is_not_found() => {}

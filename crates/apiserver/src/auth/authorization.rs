@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tricorn_authz::{Attributes, Authorizer, Decision};
 use tricorn_meta::{Reason, Status, StatusDetails};
-use tricorn_registry::{ChangeKind, Object, Predicate, Registry, StoredResource, Version, WatchEvent};
+use tricorn_registry::{ChangeKind, Freshness, Object, Predicate, Registry, StoredResource, WatchEvent};
 
 /// The resources that decisions depend on: group, plural, and whether the resource is namespaced.
 const SOURCES: [(&str, &str, bool); 11] = [
@@ -134,7 +134,7 @@ async fn run(authorization: Arc<Authorization>, registry: Registry, stored: Stor
     let mut state = SourceState::default();
     loop {
         if let Some(Err(error)) =
-            tricorn_client::survive("authorization", list_and_watch(&authorization, &registry, &stored, &mut state)).await
+            tricorn_client::catch_panic("authorization", list_and_watch(&authorization, &registry, &stored, &mut state)).await
             && !std::mem::replace(&mut state.is_failing, true)
         {
             tracing::warn!(resource = %stored.plural, %error, "the authorizer's watch failed; retrying");
@@ -150,13 +150,13 @@ async fn list_and_watch(
     state: &mut SourceState,
 ) -> Result<(), Status> {
     let SourceState { keys: known, is_synced, is_failing } = state;
-    let listed = registry.watch_list(stored, None, Version::Any, Predicate::all()).await;
+    let listed = registry.watch_list(stored, None, Freshness::Any, Predicate::all()).await;
     // If the list failed, drop everything from this source: its permissions may have been revoked.
     let objects = listed.as_ref().map_or(&[][..], |(objects, ..)| objects);
     let kind = kind_of(&stored.plural);
     let apply = |object: &Object| {
         // Parse before taking the write lock, which blocks every request.
-        let tree = object.excerpt(Authorizer::reads(kind));
+        let tree = object.excerpt(Authorizer::required_paths(kind));
         authorization.authorizer.write().apply(kind, &tree);
     };
     let present: HashSet<Arc<str>> = objects.iter().map(|object| object.key().clone()).collect();

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tricorn_meta::Status;
-use tricorn_registry::{Object, StoredResource, Version};
+use tricorn_registry::{Freshness, Object, StoredResource};
 use tricorn_schema::catalog;
 
 /// Marks an APIService as created by the server: once [`AT_START`], or reconciled [`CONTINUOUSLY`].
@@ -92,8 +92,8 @@ pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
     let mut leadership = bootstrap.storage.registry.store().leadership();
     while leadership.wait_for(|now| now.is_leader).await.is_ok() {
         let [mut defined, mut registered] =
-            [crd_resource(), api_services()].map(|stored| bootstrap.storage.registry.cache(&stored).changes());
-        let done = register(&bootstrap, Version::Any).await;
+            [crd_resource(), api_services()].map(|stored| bootstrap.storage.registry.cache(&stored).subscribe());
+        let done = register(&bootstrap, Freshness::Any).await;
         // Debounce: CRDs are often installed by the hundred.
         tokio::time::sleep(RETRY_DELAY).await;
         match done {
@@ -108,7 +108,7 @@ pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
 }
 
 /// Creates, updates and deletes APIServices, reading at `version`. One failure does not stop the others.
-async fn register(bootstrap: &Bootstrap, version: Version) -> Result<(), Status> {
+async fn register(bootstrap: &Bootstrap, version: Freshness) -> Result<(), Status> {
     let (defined, registered) =
         (bootstrap.storage.list_all(&crd_resource(), version).await?, bootstrap.storage.list_all(&api_services(), version).await?);
     let wanted = defined.iter().flat_map(|crd| of_definition(crd.value()));
@@ -151,7 +151,7 @@ mod tests {
 
     /// Reconciles, then returns the version and `versionPriority` of each APIService.
     async fn registered(api: &TestApi) -> Value {
-        register(&api.server.bootstrap, Version::Latest).await.unwrap();
+        register(&api.server.bootstrap, Freshness::Latest).await.unwrap();
         let all = api.get(SERVICES, "").await.1;
         all["items"].as_array().unwrap().iter().map(|one| json!([one["spec"]["version"], one["spec"]["versionPriority"]])).collect()
     }

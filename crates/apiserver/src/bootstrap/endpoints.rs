@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 use tricorn_meta::Status;
-use tricorn_registry::{Object, Step, StoredResource, WriteOptions};
+use tricorn_registry::{Object, StoredResource, UpdateAction, WriteOptions};
 
 /// How often a server renews its announcement, and the announcement's TTL.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ fn announcements() -> StoredResource {
 pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
     let stored = announcements();
     let cache = bootstrap.storage.registry.cache(&stored);
-    let mut changes = cache.changes();
+    let mut changes = cache.subscribe();
     let mut ticks = tokio::time::interval(ANNOUNCE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -56,8 +56,10 @@ pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
 /// Deletes the announcement, so that the other servers remove this one from the endpoints before the TTL expires.
 pub(crate) async fn withdraw(bootstrap: &Bootstrap) {
     let (stored, name) = (announcements(), bootstrap.config.advertise_address.to_string());
-    let withdrawn =
-        bootstrap.storage.registry.update(&stored, "", &name, WriteOptions::default(), |_| std::future::ready(Ok(Step::Delete)));
+    let withdrawn = bootstrap
+        .storage
+        .registry
+        .guaranteed_update(&stored, "", &name, WriteOptions::default(), |_| std::future::ready(Ok(UpdateAction::Delete)));
     let _expires_anyway = tokio::time::timeout(WITHDRAW_TIMEOUT, withdrawn).await;
 }
 
@@ -73,9 +75,9 @@ async fn announce_self(bootstrap: &Bootstrap, stored: &StoredResource) -> Result
             // Rewriting the key attaches a new lease.
             let change = |_: Arc<Object>| {
                 let object = object.clone();
-                async move { Ok(Step::Put(object)) }
+                async move { Ok(UpdateAction::Put(object)) }
             };
-            bootstrap.storage.registry.update(stored, "", &name, options, change).await.map(|_| ())
+            bootstrap.storage.registry.guaranteed_update(stored, "", &name, options, change).await.map(|_| ())
         }
         other => other.map(|_| ()),
     }
@@ -121,9 +123,9 @@ mod tests {
         let config = ApiServerConfig::new([192, 0, 2, 1].into(), 6443, Arc::new(tricorn_pki::ServiceAccountKey::create().unwrap()));
         let (running, cache) =
             (ApiServer::start(config, api.server.storage.registry.clone()), api.server.storage.registry.cache(&announcements()));
-        within(cache.changes().wait_for(|_| !cache.all().is_empty())).await.unwrap();
+        within(cache.subscribe().wait_for(|_| !cache.all().is_empty())).await.unwrap();
         running.shutdown().await;
-        assert!(api.server.storage.list_all(&announcements(), tricorn_registry::Version::Latest).await.unwrap().is_empty());
+        assert!(api.server.storage.list_all(&announcements(), tricorn_registry::Freshness::Latest).await.unwrap().is_empty());
         api.stop().await;
     }
 }

@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 use std::sync::Arc;
 use std::time::Duration;
 use tricorn_meta::{Status, Timestamp, names};
-use tricorn_registry::{ListQuery, Paged, StoredResource};
+use tricorn_registry::{ListOutcome, ListQuery, StoredResource};
 
 const NAMESPACE: &str = "kube-system";
 const LABEL: &str = "apiserver.kubernetes.io/identity";
@@ -70,7 +70,7 @@ fn has_expired(lease: &Value, now: Timestamp) -> bool {
 async fn remove_expired(bootstrap: &Bootstrap, now: Timestamp) -> Result<(), Status> {
     let query = ListQuery { namespace: Some(NAMESPACE.to_owned()), ..ListQuery::default() };
     let leases = StoredResource::builtin("coordination.k8s.io", "leases", true);
-    let Paged::Page(listing) = bootstrap.storage.registry.list(&leases, &query).await? else { return Ok(()) };
+    let ListOutcome::Page(listing) = bootstrap.storage.registry.list(&leases, &query).await? else { return Ok(()) };
     for lease in listing.objects.iter().filter(|lease| lease.label(LABEL) == Some(COMPONENT) && has_expired(lease.value(), now)) {
         remove(bootstrap, lease).await?;
     }

@@ -3,7 +3,7 @@
 use super::{Bootstrap, remove};
 use crate::flowcontrol::{self, defaults};
 use tricorn_meta::Status;
-use tricorn_registry::Version;
+use tricorn_registry::Freshness;
 
 /// Deletes the flow control objects that are marked as auto-updated but are not among the defaults.
 pub(super) async fn remove_all(bootstrap: &Bootstrap) -> Result<(), Status> {
@@ -11,7 +11,7 @@ pub(super) async fn remove_all(bootstrap: &Bootstrap) -> Result<(), Status> {
         let Some(handler) = bootstrap.storage.handler(flowcontrol::GROUP, "v1", plural) else { continue };
         for object in bootstrap
             .storage
-            .list_all(&handler.stored, Version::Latest)
+            .list_all(&handler.stored, Freshness::Latest)
             .await?
             .iter()
             .filter(|object| defaults::is_obsolete(object.value()))

@@ -12,8 +12,8 @@ use crate::context::RequestContext;
 use crate::http::request_body::content_type;
 use serde_json::Value;
 use tricorn_meta::Status;
-use tricorn_meta::json::{MAX_DEPTH, nests_deeper};
-use tricorn_schema::{definition_name, definitions, mismatch};
+use tricorn_meta::json::{MAX_DEPTH, exceeds_depth};
+use tricorn_schema::{definition_name, definitions, find_type_mismatch};
 
 /// Decodes an object that is never stored, such as a review, and checks its values against the types of its kind.
 pub(crate) fn unstored(context: &RequestContext, bytes: &[u8], (group, version, kind): (&str, &str, &str)) -> Result<Value, Status> {
@@ -40,7 +40,7 @@ fn typed(value: Value, definition: &str, version: &str, kind: &str) -> Result<Va
         return Err(cannot_be_handled(kind, version, &format!("it is of the kind {other:?}")));
     }
     let node = definitions().node(definition);
-    match node.and_then(|node| mismatch(node, &value)) {
+    match node.and_then(|node| find_type_mismatch(node, &value)) {
         Some(wrong) => Err(cannot_be_handled(kind, version, &wrong.reason)),
         None => Ok(value),
     }
@@ -81,7 +81,7 @@ pub(crate) fn from_json(bytes: &[u8]) -> Result<Document, Status> {
 pub(crate) fn from_yaml(bytes: &[u8]) -> Result<Document, Status> {
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     let mut document = Document::yaml(bytes).map_err(|error| invalid_body("YAML", &error))?;
-    if nests_deeper(&document.value, MAX_DEPTH) {
+    if exceeds_depth(&document.value, MAX_DEPTH) {
         return Err(Status::bad_request("the body of the request nests too deeply"));
     }
     // Upstream converts YAML to JSON first, which turns `2.0` into `2`.

@@ -61,7 +61,7 @@ pub(crate) fn item(handler: &ResourceHandler, format: Format, object: &Object) -
         Encoding::Protobuf if metadata => CachedEncoding::ProtobufMetadata,
         Encoding::Cbor if whole => CachedEncoding::Cbor,
         Encoding::Cbor if metadata => CachedEncoding::CborMetadata,
-        _ => return value_item(format.encoding, &respond::to_view(handler, format.view, &object.glance())),
+        _ => return value_item(format.encoding, &respond::to_view(handler, format.view, &object.parse_uncached())),
     };
     if metadata {
         return object.encoded(cached, |value| value_item(format.encoding, &respond::partial(value, Meta::V1)));
@@ -81,7 +81,7 @@ pub(crate) fn value_item(encoding: Encoding, value: &Value) -> Result<Bytes, Sta
 /// Wraps an item as a complete response body.
 pub(crate) fn body(encoding: Encoding, type_meta: &TypeMeta, item: &Bytes) -> Bytes {
     match encoding {
-        Encoding::Protobuf => protobuf::seal(&type_meta.api_version, &type_meta.kind, item).into(),
+        Encoding::Protobuf => protobuf::wrap_in_envelope(&type_meta.api_version, &type_meta.kind, item).into(),
         Encoding::Cbor => cbor::seal(item).into(),
         Encoding::Json | Encoding::Yaml => item.clone(),
     }
@@ -96,7 +96,7 @@ pub(crate) fn around_items(
 ) -> Result<[Vec<u8>; 2], Status> {
     let TypeMeta { api_version, kind } = type_meta;
     Ok(match encoding {
-        Encoding::Protobuf => protobuf::around_items(api_version, kind, metadata, lengths).map_err(encode_error)?,
+        Encoding::Protobuf => protobuf::list_prefix_and_suffix(api_version, kind, metadata, lengths).map_err(encode_error)?,
         Encoding::Cbor => cbor::around_items(api_version, kind, metadata, lengths.len()),
         Encoding::Json | Encoding::Yaml => {
             [format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{metadata},"items":["#).into(), "]}\n".into()]
@@ -107,7 +107,7 @@ pub(crate) fn around_items(
 /// Appends the separator or header that precedes item `number` of a list.
 pub(crate) fn open_item(encoding: Encoding, number: usize, length: usize, out: &mut Vec<u8>) {
     match encoding {
-        Encoding::Protobuf => protobuf::open_item(length, out),
+        Encoding::Protobuf => protobuf::write_item_header(length, out),
         Encoding::Json | Encoding::Yaml if number > 0 => out.push(b','),
         _ => {}
     }

@@ -24,7 +24,7 @@ use std::borrow::Cow;
 use std::io::Write;
 use std::sync::OnceLock;
 use tricorn_meta::Status;
-use tricorn_registry::{Listing, Object};
+use tricorn_registry::{ListPage, Object};
 
 /// Responses of at least this size are compressed for clients that accept gzip.
 const MIN_GZIP_BYTES: usize = 128 << 10;
@@ -63,7 +63,7 @@ fn offer(handler: &ResourceHandler) -> Offer {
 /// Responds with one stored object.
 pub(crate) fn object(context: &RequestContext, handler: &ResourceHandler, code: StatusCode, object: &Object) -> HandlerResult {
     let format = object_format(context, offer(handler), false)?;
-    context.with_audit(|record| record.set_response_body(|| 0, || Cow::Owned(handler.to_served_version(&object.glance()))));
+    context.with_audit(|record| record.set_response_body(|| 0, || Cow::Owned(handler.to_served_version(&object.parse_uncached()))));
     match format.encoding {
         Encoding::Protobuf | Encoding::Cbor => {
             let item = encode::item(handler, format, object)?;
@@ -73,7 +73,7 @@ pub(crate) fn object(context: &RequestContext, handler: &ResourceHandler, code: 
         Encoding::Json if format.view == View::Object && handler.serves_as_stored(object) && !wants_pretty(context) => {
             Ok(bytes(context, code, media::JSON, object.body().clone()))
         }
-        _ => encode_value(context, code, format, &to_view(handler, format.view, &object.glance())),
+        _ => encode_value(context, code, format, &to_view(handler, format.view, &object.parse_uncached())),
     }
 }
 
@@ -99,7 +99,7 @@ pub(crate) fn partial(object: &Value, meta: Meta) -> Value {
 /// The object as PartialObjectMetadata in JSON, cut from its stored text without parsing. The garbage collector watches this for every
 /// write.
 pub(crate) fn partial_text(object: &Object, meta: Meta) -> String {
-    format!(r#"{{"kind":"PartialObjectMetadata","apiVersion":"{}","metadata":{}}}"#, meta.api_version(), object.metadata_text())
+    format!(r#"{{"kind":"PartialObjectMetadata","apiVersion":"{}","metadata":{}}}"#, meta.api_version(), object.metadata_json())
 }
 
 /// Responds with an object of a built-in kind that is derived from one of `handler`'s, such as its Scale.
@@ -116,7 +116,7 @@ pub(crate) fn unstored(context: &RequestContext, handler: &ResourceHandler, code
 }
 
 /// Responds with a list, or a page of one.
-pub(crate) fn list(context: &RequestContext, handler: &ResourceHandler, listing: Listing) -> HandlerResult {
+pub(crate) fn list(context: &RequestContext, handler: &ResourceHandler, listing: ListPage) -> HandlerResult {
     let format = object_format(context, offer(handler), true)?;
     let mut metadata = list_metadata(&listing);
     // Upstream's lists of custom objects always have this field, and untyped clients index it.
@@ -153,8 +153,8 @@ fn streamed<T: Send + Unpin + 'static>(context: &RequestContext, encoding: Encod
     with_gzip_headers(plain(StatusCode::OK, encoding.media(), Body::from_stream(chunks)))
 }
 
-fn list_value(handler: &ResourceHandler, view: View, listing: &Listing, metadata: Value) -> Value {
-    let trees = listing.objects.iter().map(|object| object.glance());
+fn list_value(handler: &ResourceHandler, view: View, listing: &ListPage, metadata: Value) -> Value {
+    let trees = listing.objects.iter().map(|object| object.parse_uncached());
     if let View::Table(meta, include) = view {
         let trees: Vec<_> = trees.collect();
         let values: Vec<&Value> = trees.iter().map(AsRef::as_ref).collect();
@@ -166,7 +166,7 @@ fn list_value(handler: &ResourceHandler, view: View, listing: &Listing, metadata
     list
 }
 
-fn list_metadata(listing: &Listing) -> Value {
+fn list_metadata(listing: &ListPage) -> Value {
     let mut metadata = Map::new();
     metadata.insert("resourceVersion".to_owned(), listing.revision.to_string().into());
     if let Some(at) = &listing.continuation {

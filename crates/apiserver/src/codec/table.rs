@@ -41,7 +41,7 @@ pub(crate) fn of(handler: &ResourceHandler, objects: &[&Value], options: TableOp
     // Columns are defined on the current storage version.
     let converted: Vec<Cow<'_, Value>> = objects.iter().map(|object| handler.to_current_storage_version(object)).collect();
     let objects: Vec<&Value> = converted.iter().map(AsRef::as_ref).collect();
-    let objects = &tricorn_schema::columns::in_order(&handler.group, &handler.kind, &objects);
+    let objects = &tricorn_schema::columns::sort_for_display(&handler.group, &handler.kind, &objects);
     fill_rows(handler.table(objects, now), objects, options, metadata, |object| handler.to_served_version(object))
 }
 

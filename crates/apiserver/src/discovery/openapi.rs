@@ -28,7 +28,7 @@ const PROTOBUF_V3: [&str; 2] =
 const CACHE_IMMUTABLE: &str = "public, immutable, max-age=31536000";
 
 /// The definitions of all built-in types, loaded on first use.
-static DEFINITIONS: LazyLock<Map<String, Value>> = LazyLock::new(openapi::described_definitions);
+static DEFINITIONS: LazyLock<Map<String, Value>> = LazyLock::new(openapi::definitions_with_descriptions);
 
 /// A hash of the built-in types and of the document generator, which one sample document stands for.
 static BUILTIN_HASH: LazyLock<String> = LazyLock::new(|| {
@@ -166,7 +166,7 @@ pub(crate) fn document_hash(handlers: &HandlerTable, root: &str) -> String {
 }
 
 fn under<'a>(handlers: &'a HandlerTable, root: &'a str) -> impl Iterator<Item = &'a ResourceHandler> {
-    handlers.all().iter().map(AsRef::as_ref).filter(move |one: &&ResourceHandler| openapi::is_under(root, &one.resource))
+    handlers.all().iter().map(AsRef::as_ref).filter(move |one: &&ResourceHandler| openapi::is_in_document(root, &one.resource))
 }
 
 #[cfg(test)]

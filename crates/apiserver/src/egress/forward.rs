@@ -8,7 +8,7 @@ use http::{Request, Response, StatusCode, Uri};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use std::time::Duration;
-use tricorn_client::streams::carry;
+use tricorn_client::streams::relay;
 use tricorn_meta::Status;
 
 impl Egress {
@@ -67,7 +67,7 @@ async fn pipe(client: OnUpgrade, backend: OnUpgrade) {
             return;
         }
     };
-    if let Err(error) = carry(TokioIo::new(client), TokioIo::new(backend)).await {
+    if let Err(error) = relay(TokioIo::new(client), TokioIo::new(backend)).await {
         tracing::debug!(%error, "upgraded connection failed");
     }
 }

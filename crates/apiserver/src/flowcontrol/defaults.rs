@@ -165,7 +165,7 @@ mod tests {
             let (kind, name) = (object["kind"].as_str().unwrap(), object["metadata"]["name"].as_str().unwrap());
             assert_eq!(kinds::validate_create(GROUP, kind, false, &object), vec![], "{name}");
             let mut defaulted = object.clone();
-            defaults::default(GROUP, kind, &mut defaulted);
+            defaults::apply_defaults(GROUP, kind, &mut defaulted);
             assert_eq!(defaulted.as_object_mut().unwrap().remove("status"), Some(json!({})), "{name}");
             assert_eq!(defaulted, object, "{name}");
             if kind == "PriorityLevelConfiguration" {

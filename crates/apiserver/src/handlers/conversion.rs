@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 use tricorn_meta::gvk;
 use tricorn_meta::json::{get, list, remove, set};
-use tricorn_schema::{catalog, mismatch, prune};
+use tricorn_schema::{catalog, find_type_mismatch, prune};
 
 /// Converts the object to `group`/`version` in place.
 pub(crate) fn convert(value: &mut Value, group: &str, version: &str) {
@@ -134,7 +134,7 @@ fn read(field: &str, text: &str) -> Option<Value> {
     let autoscaler = catalog().resource("autoscaling", "v2", "horizontalpodautoscalers")?.schema()?;
     let node = field.split('.').try_fold(autoscaler, |node, name| node.field(name))?;
     prune(node, &mut content);
-    (!content.is_null() && mismatch(node, &content).is_none()).then_some(content)
+    (!content.is_null() && find_type_mismatch(node, &content).is_none()).then_some(content)
 }
 
 /// Converts a field's value between its v2 form and its annotation form.

@@ -10,7 +10,7 @@ impl ResourceHandler {
     /// Whether objects may be selected by this field.
     pub(crate) fn selects_by(&self, field: &str) -> bool {
         match &self.source {
-            Source::Builtin(_) => fields::supported(&self.group, &self.kind).contains(&field),
+            Source::Builtin(_) => fields::selectable_fields(&self.group, &self.kind).contains(&field),
             Source::Custom(kind) => match field {
                 "metadata.name" => true,
                 "metadata.namespace" => self.namespaced,
@@ -22,7 +22,7 @@ impl ResourceHandler {
     /// The error message for an unsupported field selector.
     pub(crate) fn unselectable(&self, field: &str) -> String {
         match &self.source {
-            Source::Builtin(_) => fields::refusal(&self.group, &self.kind, field),
+            Source::Builtin(_) => fields::unsupported_field_message(&self.group, &self.kind, field),
             Source::Custom(_) => format!("field label not supported: {field}"),
         }
     }
@@ -49,11 +49,11 @@ impl ResourceHandler {
         match self.source {
             Source::Builtin(_) if self.is_version(object.api_version()) => builtin(&stored),
             Source::Builtin(_) => {
-                let served_form = self.to_served_version(&object.glance());
+                let served_form = self.to_served_version(&object.parse_uncached());
                 builtin(&|path| at(&served_form, path))
             }
-            Source::Custom(_) if self.serves_as_stored(object) => fields::compared(stored(field)),
-            Source::Custom(_) => fields::compared(at(&self.to_served_version(&object.glance()), field)),
+            Source::Custom(_) if self.serves_as_stored(object) => fields::to_selector_value(stored(field)),
+            Source::Custom(_) => fields::to_selector_value(at(&self.to_served_version(&object.parse_uncached()), field)),
         }
     }
 }

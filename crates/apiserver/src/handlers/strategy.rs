@@ -5,7 +5,7 @@ use crate::blocking;
 use crate::object_meta;
 use serde_json::{Value, json};
 use tricorn_meta::{FieldError, Timestamp};
-use tricorn_schema::Mismatch;
+use tricorn_schema::TypeMismatch;
 
 impl ResourceHandler {
     /// Removes unknown fields and returns their paths.
@@ -14,16 +14,16 @@ impl ResourceHandler {
     }
 
     /// Finds a value of the wrong JSON type. For custom resources only the metadata is checked; schema validation covers the rest.
-    pub(crate) fn mismatch(&self, value: &Value) -> Option<Mismatch> {
+    pub(crate) fn mismatch(&self, value: &Value) -> Option<TypeMismatch> {
         match self.source {
-            Source::Builtin(_) => tricorn_schema::mismatch(self.node(), value),
-            Source::Custom(_) => tricorn_schema::mismatch_of_custom(self.node(), value),
+            Source::Builtin(_) => tricorn_schema::find_type_mismatch(self.node(), value),
+            Source::Custom(_) => tricorn_schema::find_custom_type_mismatch(self.node(), value),
         }
     }
 
     pub(crate) fn default(&self, value: &mut Value) {
         match &self.source {
-            Source::Builtin(_) => tricorn_schema::defaults::default(self.stored_group(), &self.kind, value),
+            Source::Builtin(_) => tricorn_schema::defaults::apply_defaults(self.stored_group(), &self.kind, value),
             Source::Custom(kind) => kind.default(value),
         }
     }
@@ -60,7 +60,7 @@ impl ResourceHandler {
     pub(crate) fn recompute_after_admission(&self, value: &mut Value, old: Option<&Value>, subresource: &str) {
         match old {
             _ if !self.is_builtin() => {}
-            Some(old) => tricorn_schema::kinds::count_generation(self.stored_group(), &self.kind, value, old, subresource.is_empty()),
+            Some(old) => tricorn_schema::kinds::update_generation(self.stored_group(), &self.kind, value, old, subresource.is_empty()),
             None if self.is("", "pods") => {
                 // Pod-level resource defaults depend on the containers' resources.
                 if value.pointer("/spec/resources").is_some() {
@@ -99,7 +99,7 @@ impl ResourceHandler {
     /// Fills in timestamps that the writer left out, such as those of conditions and phase transitions.
     pub(crate) fn set_transition_times(&self, new: &mut Value, old: &Value, subresource: &str, now: Timestamp) {
         if self.is_builtin() {
-            tricorn_schema::kinds::date(&self.group, &self.kind, new, old, subresource, now);
+            tricorn_schema::kinds::set_timestamps(&self.group, &self.kind, new, old, subresource, now);
         }
     }
 

@@ -27,15 +27,18 @@ impl ResourceHandler {
     /// Adds the warnings that depend on a new object as it was sent, before preparation changes it.
     pub(crate) fn warn_early(&self, context: &RequestContext, new: &Value) {
         if self.is_builtin() {
-            kinds::early_warnings(&self.group, &self.kind, new).into_iter().for_each(|text| context.warn(text));
+            kinds::warnings_before_prepare(&self.group, &self.kind, new).into_iter().for_each(|text| context.warn(text));
         }
     }
 
     /// Adds the warnings for a created or updated object. Updates through subresources get none.
     pub(crate) fn warn(&self, context: &RequestContext, subresource: &str, new: &Value, old: Option<&Value>) {
         if subresource.is_empty() {
-            let warnings =
-                if self.is_builtin() { kinds::warnings(&self.group, &self.kind, new, old) } else { kinds::custom_warnings(new, old) };
+            let warnings = if self.is_builtin() {
+                kinds::warnings(&self.group, &self.kind, new, old)
+            } else {
+                kinds::custom_resource_warnings(new, old)
+            };
             warnings.into_iter().for_each(|text| context.warn(text));
         }
     }

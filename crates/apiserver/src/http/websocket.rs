@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tricorn_client::streams::CLOSE_DEADLINE;
+use tricorn_client::streams::CLOSE_TIMEOUT;
 use tricorn_meta::Status;
 
 /// The prefix of a bearer token among the subprotocols. Browsers cannot set any other header on a WebSocket.
@@ -76,7 +76,7 @@ async fn wait_for_close(messages: &mut (impl Stream<Item = Result<Message, axum:
 
 /// Waits briefly for the client to close. Closing a socket with unread input sends a reset, which can discard the last data sent.
 pub(crate) async fn linger(messages: &mut (impl Stream<Item = Result<Message, axum::Error>> + Unpin)) {
-    let _timed_out = timeout(CLOSE_DEADLINE, wait_for_close(messages)).await;
+    let _timed_out = timeout(CLOSE_TIMEOUT, wait_for_close(messages)).await;
 }
 
 /// A response extension: the channel on which the socket's task waits for the body.

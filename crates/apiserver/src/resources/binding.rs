@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use tricorn_admission::Operation;
 use tricorn_meta::{FieldError, FieldPath, Status};
-use tricorn_registry::{Object, Step};
+use tricorn_registry::{Object, UpdateAction};
 
 /// Binds the pod named by the URL, or else by the Binding. `handler` is that of pods.
 pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, handler: &ResourceHandler, bytes: &[u8]) -> HandlerResult {
@@ -40,7 +40,7 @@ pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, ha
     let (binding, node) = (&admitted, node.as_str());
     let change = |old: Arc<Object>| async move { bound(target, &old, binding, node) };
     let options = context.write_options(parameters.dry_run);
-    pipeline.storage.registry.update(&handler.stored, target.namespace, target.name, options, change).await?;
+    pipeline.storage.registry.guaranteed_update(&handler.stored, target.namespace, target.name, options, change).await?;
     respond::status(context, StatusCode::CREATED, &Status::success(None))
 }
 
@@ -58,7 +58,7 @@ fn check<'a>(binding: &'a Value, target: Target<'_>) -> Result<&'a str, Status> 
 }
 
 /// The update that assigns the pod. It changes neither the generation nor field ownership.
-fn bound(target: Target<'_>, old: &Object, binding: &Value, node: &str) -> Result<Step, Status> {
+fn bound(target: Target<'_>, old: &Object, binding: &Value, node: &str) -> Result<UpdateAction, Status> {
     let conflict = |why: String| Status::conflict("", "pods/binding", target.name, why);
     let version = old.revision().to_string();
     for (field, what, there) in [("uid", "UID", old.uid()), ("resourceVersion", "ResourceVersion", version.as_str())] {
@@ -81,7 +81,7 @@ fn bound(target: Target<'_>, old: &Object, binding: &Value, node: &str) -> Resul
     new["spec"]["nodeName"] = node.into();
     copy_annotations(&mut new, binding);
     scheduled(&mut new);
-    Ok(Step::Put(new))
+    Ok(UpdateAction::Put(new))
 }
 
 fn copy_annotations(new: &mut Value, binding: &Value) {

@@ -9,14 +9,14 @@ use http::StatusCode;
 use serde_json::json;
 use std::sync::Arc;
 use tricorn_meta::Status;
-use tricorn_registry::{Listing, Object, Registry};
+use tricorn_registry::{ListPage, Object, Registry};
 
 const COMPONENTS: [&str; 3] = ["scheduler", "controller-manager", "etcd-0"];
 
 /// Serves get and list. The scheduler and controllers run on the store's leader, so all components count as healthy while this server is in
 /// contact with it.
 pub(super) fn serve(registry: &Registry, context: &RequestContext, handler: &Arc<ResourceHandler>) -> HandlerResult {
-    let is_in_touch = registry.store().leadership().borrow().is_in_touch();
+    let is_in_touch = registry.store().leadership().borrow().is_receiving_updates();
     let (healthy, message) = if is_in_touch { ("True", "ok") } else { ("False", "this server's store has no leader or is stalled") };
     let conditions = json!([{"type": "Healthy", "status": healthy, "message": message}]);
     let selected = selectors::predicate(context, handler)?;
@@ -27,7 +27,7 @@ pub(super) fn serve(registry: &Registry, context: &RequestContext, handler: &Arc
     }
     objects.retain(|object| selected.matches(object));
     if context.info.verb == "list" {
-        return respond::list(context, handler, Listing { objects, revision: 0, continuation: None, remaining: None });
+        return respond::list(context, handler, ListPage { objects, revision: 0, continuation: None, remaining: None });
     }
     let found = objects.first().ok_or_else(|| Status::not_found("", &handler.plural, &context.info.name))?;
     respond::object(context, handler, StatusCode::OK, found)

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use tricorn_admission::Operation;
 use tricorn_meta::{LabelSelector, Reason, Status, StatusCause, StatusDetails};
-use tricorn_registry::{ListQuery, Object, Paged, Step};
+use tricorn_registry::{ListOutcome, ListQuery, Object, UpdateAction};
 
 /// The limit on a budget's `disruptedPods`, which its controller has yet to see deleted. Upstream's value.
 const MAX_DISRUPTED_PODS: usize = 2000;
@@ -75,7 +75,7 @@ fn allows_unhealthy(budget: &Value, pod: &Value) -> bool {
 async fn charge(pipeline: &WritePipeline, context: &RequestContext, pod: &Object, dry_run: bool) -> Result<Option<String>, Status> {
     let Some(budgets) = pipeline.storage.any_version("policy", "poddisruptionbudgets") else { return Ok(None) };
     let query = ListQuery { namespace: Some(pod.namespace().to_owned()), ..ListQuery::default() };
-    let Paged::Page(listing) = pipeline.storage.registry.list(&budgets.stored, &query).await? else { return Ok(None) };
+    let ListOutcome::Page(listing) = pipeline.storage.registry.list(&budgets.stored, &query).await? else { return Ok(None) };
     let covers = |budget: &&Arc<Object>| {
         let selector = &budget.value()["spec"]["selector"];
         !selector.is_null() && LabelSelector::from_json(selector).is_ok_and(|selector| selector.matches_object(pod.value()))
@@ -94,9 +94,14 @@ async fn charge(pipeline: &WritePipeline, context: &RequestContext, pod: &Object
     let change = |current: Arc<Object>| async move {
         let mut new = disrupted(&current, pod_name)?;
         pipeline.track_managed_fields(target, Some(current.value()), &mut new, &WriteParameters::internal());
-        Ok(Step::Put(new))
+        Ok(UpdateAction::Put(new))
     };
-    pipeline.storage.registry.update(&budgets.stored, pod.namespace(), name, context.write_options(dry_run), change).await.map(|_| None)
+    pipeline
+        .storage
+        .registry
+        .guaranteed_update(&budgets.stored, pod.namespace(), name, context.write_options(dry_run), change)
+        .await
+        .map(|_| None)
 }
 
 /// The 429 for an eviction that would violate a budget. Clients retry on their own if `retry_after_seconds` is not 0.

@@ -29,7 +29,7 @@ async fn locate(registry: &Registry, context: &RequestContext, handler: &Resourc
     let pod = registry.read(&handler.stored, target.namespace, target.name).await?;
     let node = pod.value()["spec"]["nodeName"].as_str().unwrap_or_default().to_owned();
     let container = container(context, target.name, pod.value())?;
-    Ok((pod.shared(), node, container))
+    Ok((pod.shared_value(), node, container))
 }
 
 fn container(context: &RequestContext, pod_name: &str, pod: &Value) -> Result<String, Status> {
@@ -173,7 +173,7 @@ pub(super) async fn stream(
         check_ports(context)?;
         let pod = pipeline.storage.registry.read(&handler.stored, target.namespace, target.name).await?;
         let node = pod.value()["spec"]["nodeName"].as_str().unwrap_or_default().to_owned();
-        (pod.shared(), node, String::new())
+        (pod.shared_value(), node, String::new())
     } else {
         locate(&pipeline.storage.registry, context, handler).await?
     };

@@ -18,9 +18,9 @@ use http::{Request, StatusCode};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use tricorn_meta::{GroupVersionKind, Status};
-use tricorn_patch::{FieldSet, Writer, apply, from_scale, to_scale, track_update};
+use tricorn_patch::{FieldSet, WriteContext, apply, from_scale, to_scale, track_update};
 use tricorn_registry::Object;
-use tricorn_schema::{Node, definition_name, definitions, kinds, mismatch, prune};
+use tricorn_schema::{SchemaNode, definition_name, definitions, find_type_mismatch, kinds, prune};
 
 pub(crate) async fn serve(
     pipeline: &WritePipeline,
@@ -96,7 +96,7 @@ fn updated_scale(
     let node = scale_node()?;
     let nothing_reset = FieldSet::default();
     let time = object_meta::now().rfc3339();
-    let writer = Writer {
+    let writer = WriteContext {
         manager: &parameters.field_manager,
         api_version: "autoscaling/v1",
         time: &time,
@@ -121,7 +121,7 @@ fn updated_scale(
             patch.change(node, &mut after)?;
             check_target(target, &after)?;
             if let Err(why) = read(context, parameters, node, &mut after, &[], field_errors.iter().cloned()) {
-                return Err(patch.refused(node, before.clone(), mismatch(node, &after), why));
+                return Err(patch.refused(node, before.clone(), find_type_mismatch(node, &after), why));
             }
             after
         }
@@ -130,7 +130,7 @@ fn updated_scale(
     Ok(after)
 }
 
-fn scale_node() -> Result<Node<'static>, Status> {
+fn scale_node() -> Result<SchemaNode<'static>, Status> {
     definitions().node(&definition_name("autoscaling", "v1", "Scale")).ok_or_else(|| Status::internal("the Scale schema is missing"))
 }
 
@@ -158,13 +158,13 @@ fn check_kind_and_location(target: Target<'_>, scale: &Value) -> Result<(), Stat
 fn read(
     context: &RequestContext,
     parameters: &WriteParameters,
-    node: Node<'_>,
+    node: SchemaNode<'_>,
     scale: &mut Value,
     lines: &[String],
     field_errors: impl Iterator<Item = String>,
 ) -> Result<(), String> {
     let unknown = prune(node, scale);
-    if let Some(wrong) = mismatch(node, scale) {
+    if let Some(wrong) = find_type_mismatch(node, scale) {
         return Err(wrong.reason);
     }
     apply_field_validation(context, parameters, lines, field_errors.chain(unknown.iter().map(|path| unknown_field(path))).collect())

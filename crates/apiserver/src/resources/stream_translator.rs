@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
-use tricorn_client::streams::say;
+use tricorn_client::streams::write_and_flush;
 use tricorn_meta::Status;
 
 /// Version 5 of the channel protocol adds a message that closes a channel.
@@ -127,7 +127,7 @@ async fn copy_both_ways(socket: WebSocket, kubelet: Upgraded) -> io::Result<()> 
         while let Some(Ok(message)) = messages.next().await {
             match message {
                 // After a failed write, go on: the other direction may still have output.
-                Message::Binary(bytes) => is_writable = is_writable && say(&mut to, &bytes).await.is_ok(),
+                Message::Binary(bytes) => is_writable = is_writable && write_and_flush(&mut to, &bytes).await.is_ok(),
                 Message::Close(_) => break,
                 _ => {}
             }
@@ -238,12 +238,12 @@ impl Runtime {
             self.channels.push(channel);
             frames.extend(spdy::open(self.stream(channel).unwrap_or_default(), kind, index == 0));
         }
-        say(&mut self.to, &frames).await?;
+        write_and_flush(&mut self.to, &frames).await?;
         let mut missing = self.channels.len();
         while missing > 0 {
             match spdy::read(&mut self.from).await? {
                 Some(Frame::Accepted(_)) => missing -= 1,
-                Some(Frame::Ping(id)) => say(&mut self.to, &spdy::pong(id)).await?,
+                Some(Frame::Ping(id)) => write_and_flush(&mut self.to, &spdy::pong(id)).await?,
                 Some(Frame::Other) => {}
                 _ => return Err(io::Error::other("the container runtime did not accept the streams")),
             }
@@ -281,7 +281,7 @@ async fn to_backend(
             message = messages.next() => message,
             Some(id) = pings.recv() => {
                 // If this write fails, the read side ends too.
-                drop(say(to, &spdy::pong(id)).await);
+                drop(write_and_flush(to, &spdy::pong(id)).await);
                 continue;
             }
         };
@@ -304,7 +304,7 @@ async fn to_backend(
         };
         for frame in frames {
             // If the runtime stops reading, its error arrives through the other direction.
-            if say(to, &frame).await.is_err() {
+            if write_and_flush(to, &frame).await.is_err() {
                 break;
             }
         }

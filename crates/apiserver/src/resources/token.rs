@@ -137,5 +137,5 @@ async fn bind(storage: &Storage, target: Target<'_>, wanted: &Value, claims: &mu
 }
 
 async fn read(storage: &Storage, plural: &str, namespace: &str, name: &str) -> Result<Arc<Value>, Status> {
-    Ok(storage.registry.read(&storage.core(plural)?.stored, namespace, name).await?.shared())
+    Ok(storage.registry.read(&storage.core(plural)?.stored, namespace, name).await?.shared_value())
 }

@@ -9,11 +9,11 @@ use crate::storage::Storage;
 use async_trait::async_trait;
 use serde_json::Value;
 use std::sync::Arc;
-use tricorn_admission::{Chain, List, Objects, Operation, Request, See};
+use tricorn_admission::{AdmissionAttributes, Chain, ClusterReader, ObjectList, ObjectVisitor, Operation};
 use tricorn_authz::{Attributes, Decision};
 use tricorn_meta::{FieldError, Status};
-use tricorn_registry::{Beside, ListQuery, Object, Paged, Version};
-use tricorn_schema::kinds::{ADMIN_ACCESS, admin_access};
+use tricorn_registry::{ExtraOps, Freshness, ListOutcome, ListQuery, Object};
+use tricorn_schema::kinds::{ADMIN_ACCESS_LABEL, admin_access_error};
 
 /// The admission chain, and the view of the cluster that its plugins read.
 pub(crate) struct Admission {
@@ -28,29 +28,34 @@ impl Admission {
     }
 
     /// Builds an admission request without objects.
-    pub(crate) fn request<'a>(context: &'a RequestContext, target: Target<'a>, operation: Operation, dry_run: bool) -> Request<'a> {
+    pub(crate) fn request<'a>(
+        context: &'a RequestContext,
+        target: Target<'a>,
+        operation: Operation,
+        dry_run: bool,
+    ) -> AdmissionAttributes<'a> {
         let handler = target.handler;
         let namespace = if handler.is("", "namespaces") { target.name } else { target.namespace };
-        let mut request = Request::new(operation, handler.gvk(), handler.gvr(), namespace, target.name, context.user.as_ref());
+        let mut request = AdmissionAttributes::new(operation, handler.gvk(), handler.gvr(), namespace, target.name, context.user.as_ref());
         request.subresource = target.subresource;
         request.dry_run = dry_run;
         request
     }
 
     /// Runs the mutating plugins.
-    pub(super) async fn mutate(&self, request: &mut Request<'_>) -> Result<(), Status> {
+    pub(super) async fn mutate(&self, request: &mut AdmissionAttributes<'_>) -> Result<(), Status> {
         self.chain.mutate(request, self).await
     }
 
     /// Runs the validating plugins, and passes the warnings and audit annotations of all plugins on to `context`.
-    pub(super) async fn validate(&self, context: &RequestContext, request: &mut Request<'_>) -> Result<(), Status> {
+    pub(super) async fn validate(&self, context: &RequestContext, request: &mut AdmissionAttributes<'_>) -> Result<(), Status> {
         let verdict = self.chain.validate(request, self).await;
         context.with_audit(|record| request.annotations.iter().for_each(|(key, value)| record.annotate(key, value)));
         verdict.inspect(|()| request.warnings.drain(..).for_each(|text| context.warn(text)))
     }
 
     /// Admits an object that is never stored, such as a Binding or PodExecOptions, and returns it as mutated.
-    pub(crate) async fn admit_unstored(&self, mut request: Request<'_>, object: Value) -> Result<Value, Status> {
+    pub(crate) async fn admit_unstored(&self, mut request: AdmissionAttributes<'_>, object: Value) -> Result<Value, Status> {
         request.object = Some(object);
         self.chain.mutate(&mut request, self).await?;
         self.chain.validate(&mut request, self).await?;
@@ -59,17 +64,17 @@ impl Admission {
 
     /// Charges the namespace's quotas for a write. The result goes into the write's transaction, which then commits only if the quotas and
     /// the namespace are unchanged since this server read them.
-    pub(crate) async fn charge(&self, request: &Request<'_>) -> Result<Beside, Status> {
+    pub(crate) async fn charge(&self, request: &AdmissionAttributes<'_>) -> Result<ExtraOps, Status> {
         let charges = self.chain.charge(request, self).await?;
-        let mut extra_ops = charges.turn.map_or_else(Beside::default, Beside::holding);
+        let mut extra_ops = charges.namespace_lock.map_or_else(ExtraOps::default, ExtraOps::with_guard);
         let revision = |object: &Value| object_meta::text(object, "resourceVersion").parse().unwrap_or(0);
         if let (Some(namespace), Some(handler)) = (&charges.namespace, self.storage.any_version("", "namespaces")) {
-            extra_ops.unchanged(&handler.stored, "", request.namespace, revision(namespace));
+            extra_ops.require_unchanged(&handler.stored, "", request.namespace, revision(namespace));
         }
-        if let (Some(as_of), Some(handler)) = (charges.as_of, self.storage.any_version("", "resourcequotas")) {
-            extra_ops.none_newer(&handler.stored, request.namespace, as_of);
-            for quota in &charges.unsettled {
-                extra_ops.unchanged(&handler.stored, request.namespace, object_meta::text(quota, "name"), revision(quota));
+        if let (Some(as_of), Some(handler)) = (charges.listed_at_revision, self.storage.any_version("", "resourcequotas")) {
+            extra_ops.require_none_newer(&handler.stored, request.namespace, as_of);
+            for quota in &charges.pending_quotas {
+                extra_ops.require_unchanged(&handler.stored, request.namespace, object_meta::text(quota, "name"), revision(quota));
             }
             for quota in &charges.quotas {
                 extra_ops.put(&handler.stored, request.namespace, object_meta::text(quota, "name"), revision(quota), quota)?;
@@ -85,9 +90,9 @@ impl Admission {
         old: Option<&Value>,
         new: &Value,
     ) -> Result<Option<FieldError>, Status> {
-        let Some(error) = admin_access(&target.handler.group, &target.handler.kind, new, old) else { return Ok(None) };
+        let Some(error) = admin_access_error(&target.handler.group, &target.handler.kind, new, old) else { return Ok(None) };
         let namespace = self.get_fresh("", "namespaces", "", target.namespace).await?;
-        Ok(namespace.is_none_or(|namespace| namespace["metadata"]["labels"][ADMIN_ACCESS] != "true").then_some(error))
+        Ok(namespace.is_none_or(|namespace| namespace["metadata"]["labels"][ADMIN_ACCESS_LABEL] != "true").then_some(error))
     }
 
     /// Prevents privilege escalation: a user may write a role or binding only if they hold every permission that it grants.
@@ -107,25 +112,36 @@ impl Admission {
             Some((resource, namespace, name)) => self.get_fresh(&target.handler.group, resource, namespace, &name).await?,
             None => None,
         };
-        let grant = self.authorization.authorizer.read().rbac.grant(&context.user, &target.handler.kind, new, old, bound.as_deref())?;
-        grant.map_or(Ok(()), |grant| blocking::run(|| grant.confirm()))
+        let grant =
+            self.authorization.authorizer.read().rbac.escalation_check(&context.user, &target.handler.kind, new, old, bound.as_deref())?;
+        grant.map_or(Ok(()), |grant| blocking::run(|| grant.confirm_no_escalation()))
     }
 
     /// Returns the cached objects of a namespace, and the cache's revision.
     async fn cached(&self, group: &str, resource: &str, namespace: &str) -> Result<(Vec<Arc<Object>>, i64), Status> {
         let Some(handler) = self.storage.any_version(group, resource) else { return Ok((Vec::new(), 0)) };
-        let query =
-            ListQuery { namespace: (!namespace.is_empty()).then(|| namespace.to_owned()), version: Version::Own, ..ListQuery::default() };
+        let query = ListQuery {
+            namespace: (!namespace.is_empty()).then(|| namespace.to_owned()),
+            version: Freshness::ReadYourWrites,
+            ..ListQuery::default()
+        };
         match self.storage.registry.list(&handler.stored, &query).await? {
-            Paged::Page(page) => Ok((page.objects, page.revision)),
-            Paged::Expired { message, .. } => Err(Status::expired(message)),
+            ListOutcome::Page(page) => Ok((page.objects, page.revision)),
+            ListOutcome::Expired { message, .. } => Err(Status::expired(message)),
         }
     }
 
-    async fn read(&self, group: &str, resource: &str, namespace: &str, name: &str, version: Version) -> Result<Option<Arc<Value>>, Status> {
+    async fn read(
+        &self,
+        group: &str,
+        resource: &str,
+        namespace: &str,
+        name: &str,
+        version: Freshness,
+    ) -> Result<Option<Arc<Value>>, Status> {
         let Some(handler) = self.storage.any_version(group, resource) else { return Ok(None) };
         match self.storage.registry.get(&handler.stored, namespace, name, version).await {
-            Ok(object) => Ok(Some(object.shared())),
+            Ok(object) => Ok(Some(object.shared_value())),
             Err(err) if err.is_not_found() => Ok(None),
             Err(err) => Err(err),
         }
@@ -133,24 +149,24 @@ impl Admission {
 }
 
 #[async_trait]
-impl Objects for Admission {
+impl ClusterReader for Admission {
     async fn get(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Option<Arc<Value>>, Status> {
-        self.read(group, resource, namespace, name, Version::Own).await
+        self.read(group, resource, namespace, name, Freshness::ReadYourWrites).await
     }
 
     async fn get_fresh(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Option<Arc<Value>>, Status> {
-        self.read(group, resource, namespace, name, Version::Latest).await
+        self.read(group, resource, namespace, name, Freshness::Latest).await
     }
 
-    async fn list(&self, group: &str, resource: &str, namespace: &str) -> Result<List, Status> {
+    async fn list(&self, group: &str, resource: &str, namespace: &str) -> Result<ObjectList, Status> {
         let (objects, revision) = self.cached(group, resource, namespace).await?;
-        Ok(List { items: objects.iter().map(|object| object.shared()).collect(), revision })
+        Ok(ObjectList { items: objects.iter().map(|object| object.shared_value()).collect(), revision })
     }
 
-    async fn glance(&self, group: &str, resource: &str, namespace: &str, most: usize, see: See<'_>) -> Result<usize, Status> {
+    async fn visit(&self, group: &str, resource: &str, namespace: &str, most: usize, see: ObjectVisitor<'_>) -> Result<usize, Status> {
         let (objects, _) = self.cached(group, resource, namespace).await?;
         for object in objects.iter().take(most) {
-            see(&object.glance());
+            see(&object.parse_uncached());
             tokio::task::consume_budget().await;
         }
         Ok(objects.len())
@@ -170,7 +186,7 @@ mod tests {
     use http::header::CONTENT_TYPE;
     use serde_json::{Value, json};
     use std::sync::atomic::{AtomicUsize, Ordering};
-    use tricorn_registry::{Beside, WriteOptions};
+    use tricorn_registry::{ExtraOps, WriteOptions};
 
     const MAPS: &str = "/api/v1/namespaces/default/configmaps";
     const QUOTA: &str = "/api/v1/namespaces/default/resourcequotas/q";
@@ -284,8 +300,12 @@ mod tests {
         let [maps, quotas] = ["configmaps", "resourcequotas"].map(|plural| api.server.storage.any_version("", plural).unwrap());
         let attempts = AtomicUsize::new(0);
         let extra_ops = || async {
-            let mut extra_ops = Beside::default();
-            extra_ops.none_newer(&quotas.stored, "default", api.server.pipeline.admission.cached("", "resourcequotas", "default").await?.1);
+            let mut extra_ops = ExtraOps::default();
+            extra_ops.require_none_newer(
+                &quotas.stored,
+                "default",
+                api.server.pipeline.admission.cached("", "resourcequotas", "default").await?.1,
+            );
             match attempts.fetch_add(1, Ordering::Relaxed) {
                 1 => api.create("/api/v1/namespaces/default/resourcequotas", &map("new")).await,
                 attempt => api.create(MAPS, &map(&format!("charged-{attempt}"))).await,
@@ -295,7 +315,7 @@ mod tests {
         api.server
             .storage
             .registry
-            .create_beside(&maps.stored, "default", "a", &map("a"), WriteOptions::default(), extra_ops)
+            .create_with_extra_ops(&maps.stored, "default", "a", &map("a"), WriteOptions::default(), extra_ops)
             .await
             .unwrap();
         assert_eq!(attempts.into_inner(), 3);

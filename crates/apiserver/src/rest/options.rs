@@ -5,7 +5,7 @@ use crate::http::Query;
 use serde_json::Value;
 use std::num::IntErrorKind;
 use tricorn_meta::{FieldError, FieldPath, Reason, Status};
-use tricorn_registry::{Continuation, Version};
+use tricorn_registry::{ContinueToken, Freshness};
 
 /// How unknown and duplicate fields are handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,9 +100,9 @@ fn invalid_options(kind: &str, errors: Vec<FieldError>) -> Status {
 
 /// Options of list and watch.
 pub(crate) struct ListParameters {
-    pub version: Version,
+    pub version: Freshness,
     pub limit: usize,
-    pub continuation: Option<Continuation>,
+    pub continuation: Option<ContinueToken>,
     pub bookmarks: bool,
     /// `sendInitialEvents`: whether a watch starts with the existing objects.
     pub initial_events: Option<bool>,
@@ -120,7 +120,7 @@ impl ListParameters {
         let of_list = |wrong: String| Status::bad_request(format!("invalid resource version: {wrong}"));
         let revision = revision(query).map_err(|wrong| if watch { invalid_revision(wrong) } else { of_list(wrong) })?;
         let matching = query.get("resourceVersionMatch");
-        let continuation = query.get("continue").map(Continuation::decode).transpose();
+        let continuation = query.get("continue").map(ContinueToken::decode).transpose();
         let continuation = continuation.map_err(|why| Status::bad_request(format!("invalid continue token: {why}")))?;
         let initial_events = query.boolean("sendInitialEvents");
         // As in upstream's watch cache, `resourceVersion=0` ignores the limit.
@@ -129,9 +129,9 @@ impl ListParameters {
             return Err(Status::bad_request("specifying resource version is not allowed when using continue"));
         }
         let version = match (revision, matching) {
-            (Some(revision), Some("Exact")) => Version::Exact(revision),
+            (Some(revision), Some("Exact")) => Freshness::Exact(revision),
             // For backward compatibility, a paginated list without `resourceVersionMatch` is exact.
-            (Some(revision), None) if limit > 0 && !watch && revision > 0 => Version::Exact(revision),
+            (Some(revision), None) if limit > 0 && !watch && revision > 0 => Freshness::Exact(revision),
             _ => at_least(revision),
         };
         Ok(Self {
@@ -156,7 +156,7 @@ pub(crate) fn number(query: &Query, name: &str) -> Result<Option<i64>, Status> {
 }
 
 /// The freshness that a get requires. As upstream, the other list options are ignored.
-pub(crate) fn get_version(query: &Query) -> Result<Version, Status> {
+pub(crate) fn get_version(query: &Query) -> Result<Freshness, Status> {
     revision(query).map(at_least).map_err(invalid_revision)
 }
 
@@ -166,11 +166,11 @@ fn invalid_revision(wrong: String) -> Status {
 }
 
 /// The freshness that a `resourceVersion` without `resourceVersionMatch` requires.
-fn at_least(revision: Option<i64>) -> Version {
+fn at_least(revision: Option<i64>) -> Freshness {
     match revision {
-        None => Version::Latest,
-        Some(0) => Version::Any,
-        Some(revision) => Version::NotOlderThan(revision),
+        None => Freshness::Latest,
+        Some(0) => Freshness::Any,
+        Some(revision) => Freshness::NotOlderThan(revision),
     }
 }
 
@@ -297,9 +297,9 @@ mod tests {
     #[test]
     fn a_get_reads_only_the_resource_version() {
         for (query, expected) in [
-            ("", Version::Latest),
-            ("resourceVersion=0&resourceVersionMatch=Exact", Version::Any),
-            ("resourceVersionMatch=Newest&limit=-1&resourceVersion=7", Version::NotOlderThan(7)),
+            ("", Freshness::Latest),
+            ("resourceVersion=0&resourceVersionMatch=Exact", Freshness::Any),
+            ("resourceVersionMatch=Newest&limit=-1&resourceVersion=7", Freshness::NotOlderThan(7)),
         ] {
             assert_eq!(get_version(&Query::parse(query)).unwrap(), expected, "{query}");
         }

@@ -23,9 +23,9 @@ use futures::future::BoxFuture;
 use serde_json::Value;
 use std::sync::Arc;
 use tokio::sync::Mutex;
-use tricorn_admission::{Operation, Request};
+use tricorn_admission::{AdmissionAttributes, Operation};
 use tricorn_meta::Status;
-use tricorn_registry::{Object, Step, WriteOptions};
+use tricorn_registry::{Object, UpdateAction, WriteOptions};
 
 /// How many generated names are tried before a conflict is returned.
 const MAX_NAME_ATTEMPTS: usize = 8;
@@ -161,11 +161,14 @@ impl WritePipeline {
     }
 
     /// Writes a new object with its quota charges, conditional on the namespace, quotas and CRD that it was admitted against.
-    async fn store_new(&self, write: Write<'_>, request: &Request<'_>) -> Result<Arc<Object>, Status> {
+    async fn store_new(&self, write: Write<'_>, request: &AdmissionAttributes<'_>) -> Result<Arc<Object>, Status> {
         let Target { handler, namespace, name, .. } = write.target;
         let extra_ops =
             || async move { crd::guard_create(&self.storage.registry, write.target, self.admission.charge(request).await?).await };
-        self.storage.registry.create_beside(&handler.stored, namespace, name, request.new_object(), write.options(), extra_ops).await
+        self.storage
+            .registry
+            .create_with_extra_ops(&handler.stored, namespace, name, request.new_object(), write.options(), extra_ops)
+            .await
     }
 
     /// Applies the kind's strategy and records field ownership. Values that the strategy only fills in get no owner.
@@ -203,7 +206,7 @@ impl WritePipeline {
             err = Status::generate_name_conflict(&handler.group, &handler.plural, target.name);
         }
         match self.storage.registry.read(&handler.stored, target.namespace, target.name).await {
-            Ok(object) if object_meta::is_terminating(object.value()) => err.preceded_by("object is being deleted: "),
+            Ok(object) if object_meta::is_terminating(object.value()) => err.with_message_prefix("object is being deleted: "),
             _ => err,
         }
     }
@@ -217,14 +220,14 @@ impl WritePipeline {
         old: Option<(&Object, &Value)>,
         new: Value,
         held: &mut HeldAllocations,
-    ) -> Result<Request<'a>, Status> {
+    ) -> Result<AdmissionAttributes<'a>, Status> {
         let Write { context, target, parameters, .. } = write;
         let Target { handler, subresource, .. } = target;
         let stored = old.map(|(stored, _)| stored.value());
         let operation = if old.is_some() { Operation::Update } else { Operation::Create };
         let mut request = Admission::request(context, target, operation, parameters.dry_run);
         request.object = Some(new);
-        request.old_object = old.map(|(stored, _)| stored.shared());
+        request.old_object = old.map(|(stored, _)| stored.shared_value());
 
         self.admission.mutate(&mut request).await?;
         let mut new = request.object.take().unwrap_or_default();
@@ -285,12 +288,13 @@ impl WritePipeline {
                         let finished = self.finish_update(write, &old, new, &mut attempt).await;
                         self.allocator.release_on_error(finished, &mut attempt.held).await
                     }
-                    None => Ok(Step::Keep),
+                    None => Ok(UpdateAction::Keep),
                 }
             });
             blocking::poll_if_large(bytes, changing)
         };
-        let updated = self.storage.registry.update(&target.handler.stored, target.namespace, target.name, write.options(), change).await;
+        let updated =
+            self.storage.registry.guaranteed_update(&target.handler.stored, target.namespace, target.name, write.options(), change).await;
         let mut attempt = attempt.lock().await;
         match &updated {
             // A dry run changed nothing, so the Service still uses its allocations.
@@ -312,7 +316,7 @@ impl WritePipeline {
         old: &'a Arc<Object>,
         mut new: Value,
         attempt: &'a mut UpdateState,
-    ) -> BoxFuture<'a, Result<Step, Status>> {
+    ) -> BoxFuture<'a, Result<UpdateAction, Status>> {
         Box::pin(async move {
             let Write { context, target, .. } = write;
             let handler = target.handler;
@@ -330,16 +334,16 @@ impl WritePipeline {
             let new = request.new_object();
             if object_meta::is_terminating(old.value()) && object_meta::is_removable(new) {
                 let step = self.allocator.delete_step(target, old).await?;
-                if matches!(step, Step::Delete) {
+                if matches!(step, UpdateAction::Delete) {
                     attempt.last = request.object.take().map(|last| object_meta::versioned(last, old.revision()));
                 }
                 return Ok(step);
             }
             if is_unchanged(old.value(), new) {
-                return Ok(Step::Keep);
+                return Ok(UpdateAction::Keep);
             }
             let charged = self.admission.charge(&request).await?;
-            Ok(Step::PutBeside(request.object.take().unwrap_or_default(), charged))
+            Ok(UpdateAction::PutWithExtraOps(request.object.take().unwrap_or_default(), charged))
         })
     }
 }

@@ -44,7 +44,7 @@ pub(crate) fn predicate(context: &RequestContext, handler: &Arc<ResourceHandler>
     let Some((field, value, handler)) = narrowest else { return Ok(predicate) };
     // The index key includes the version, since a field's path may differ between versions.
     let named = format!("{} {}", handler.gvk().api_version(), handler.field_name(&field));
-    Ok(predicate.only_where(named, move |object| handler.field(object, &field), value))
+    Ok(predicate.with_index(named, move |object| handler.field(object, &field), value))
 }
 
 /// The most selective equality among the request's fields, for use as an index. Returns `None` if the URL's namespace is the best one,

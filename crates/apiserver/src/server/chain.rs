@@ -117,7 +117,7 @@ async fn with_timeout(server: Arc<Server>, request: Request<Body>, head: Request
     let is_service_write = info.is_mutating() && info.group.is_empty() && info.resource == "services" && info.subresource != "proxy";
     let timeout = match timeout::request_timeout(info, &head.query, server.config.request_timeout) {
         Ok(timeout) if is_service_write => timeout,
-        timeout => return with_authentication(server, request, head, timeout.map_err(Status::brief)).await,
+        timeout => return with_authentication(server, request, head, timeout.map_err(Status::truncated)).await,
     };
     // A Service takes several writes, and stopping between them would leak its allocations for minutes. So the write runs in its own task,
     // which outlives the client up to the maximum timeout.
@@ -170,7 +170,7 @@ async fn with_authentication(
     context.audit = record;
     let response = match audit_and_impersonate(&server, &mut context).await {
         Ok(()) => with_limits(server, &context, request, timeout).await,
-        Err(err) => respond::error(Some(&context), &err.brief()),
+        Err(err) => respond::error(Some(&context), &err.truncated()),
     };
     let (Some(record), code) = (context.audit.take(), response.status().as_u16()) else { return response };
     if context.info.is_long_running() {
@@ -232,7 +232,7 @@ async fn with_authorization(
         let info = &context.info;
         let is_health_probe = !info.is_resource && health::is_health_path(&info.path) && !info.is_mutating();
         if !is_health_probe {
-            server.authorization.authorize_request(context).map_err(Status::brief)?;
+            server.authorization.authorize_request(context).map_err(Status::truncated)?;
         }
         router::dispatch(&server, context, request).boxed()
     };

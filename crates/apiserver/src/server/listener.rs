@@ -108,7 +108,7 @@ async fn connection(
     if is_http2 {
         let (stream, flusher) = coalesce_writes(stream);
         tokio::select! {
-            () = flusher.stuck(WRITE_STALL_TIMEOUT) => tracing::debug!(%peer, "closing a connection whose client stopped reading"),
+            () = flusher.write_stalled(WRITE_STALL_TIMEOUT) => tracing::debug!(%peer, "closing a connection whose client stopped reading"),
             () = flusher.serve(serve_api(api.server, stream, peer, user, stop)) => {}
         }
     } else {

@@ -12,13 +12,13 @@ use crate::version;
 use axum::body::Body;
 use http::{Method, Request, StatusCode};
 use tricorn_meta::Status;
-use tricorn_registry::Version;
+use tricorn_registry::Freshness;
 
 pub(super) async fn dispatch(server: &Server, context: &RequestContext, request: Request<Body>) -> HandlerResult {
     if !context.info.is_resource {
         let is_openapi = openapi::is_document(&context.info.path);
         if is_openapi || context.info.path.starts_with("/apis") {
-            Box::pin(server.custom_resources.wait_for_sync(Version::Latest)).await?;
+            Box::pin(server.custom_resources.wait_for_sync(Freshness::Latest)).await?;
         }
         return if is_openapi { Box::pin(server.openapi.serve(&server.storage, context)).await } else { path(server, context) };
     }
@@ -27,9 +27,11 @@ pub(super) async fn dispatch(server: &Server, context: &RequestContext, request:
     let handler = match find() {
         Some(handler) if handler.is_builtin() => Some(handler),
         // The CRD may just have been established on another server, or been changed through this one.
-        known => Box::pin(server.custom_resources.wait_for_sync(if known.is_some() { Version::Own } else { Version::Latest }))
-            .await
-            .map(|()| find())?,
+        known => {
+            Box::pin(server.custom_resources.wait_for_sync(if known.is_some() { Freshness::ReadYourWrites } else { Freshness::Latest }))
+                .await
+                .map(|()| find())?
+        }
     };
     let lacks_namespace = info.is_namespaced && info.namespace.is_empty() && !info.name.is_empty();
     if lacks_namespace && handler.as_ref().is_some_and(|handler| handler.namespaced && handler.is_builtin()) {
@@ -97,7 +99,7 @@ fn path(server: &Server, context: &RequestContext) -> HandlerResult {
         }
         "/openid/v1/jwks" => {
             let keys = server.config.service_account_verifier.key_set().to_string();
-            Ok(respond::bytes(context, StatusCode::OK, tricorn_schema::openapi::KEY_SET, keys.into()))
+            Ok(respond::bytes(context, StatusCode::OK, tricorn_schema::openapi::JWKS_MEDIA_TYPE, keys.into()))
         }
         "" => respond::pretty_document(context, &discovery::root(&server.storage.handlers.load())),
         "/api" | "/apis" => discover(),

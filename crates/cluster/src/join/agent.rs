@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 use tricorn_client::{ClientIdentity, RemoteConfig, Servers, remote};
 use tricorn_net::Backoff;
-use tricorn_pki::files::{kept_key, read, read_identity, write_public};
+use tricorn_pki::files::{load_or_create_key, read, read_identity, write_public};
 use tricorn_pki::{RotatingIdentity, certificate_info};
 
 use super::TokenSource;
@@ -207,9 +207,9 @@ fn join_request(config: &AgentJoinConfig, pki: &Path) -> Result<JoinAgentRequest
     Ok(JoinAgentRequest {
         name: config.name.clone(),
         address: config.node_ip.to_string(),
-        node_key: kept_key(pki, "node")?,
-        serving_key: kept_key(pki, "kubelet")?,
-        proxy_key: kept_key(pki, "proxy")?,
+        node_key: load_or_create_key(pki, "node")?,
+        serving_key: load_or_create_key(pki, "kubelet")?,
+        proxy_key: load_or_create_key(pki, "proxy")?,
     })
 }
 

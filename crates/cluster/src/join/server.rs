@@ -137,7 +137,7 @@ async fn join_existing(config: &ServerJoinConfig, disk: &dyn Disk, stop: &Cancel
 /// Generates the keys of a new cluster, unless the directory holds the remains of an existing one.
 fn create_cluster(config: &ServerJoinConfig, new_settings: impl FnOnce() -> Result<NetworkSettings>) -> Result<ServerMembership> {
     let (dir, pki) = (config.data_dir.display(), config.data_dir.join("pki"));
-    let has_store = Store::has_begun(&config.data_dir);
+    let has_store = Store::is_bootstrapped(&config.data_dir);
     // Keys are saved before the store is created, so these were lost. No existing client would trust new ones.
     if has_store && ClusterKeys::load(&pki)?.is_none() {
         bail!(
@@ -237,7 +237,7 @@ async fn wait_until_voter(store: &Store, stop: &CancellationToken) -> bool {
     tokio::select! {
         () = stop.cancelled() => return false,
         _ = store.failure() => return false,
-        voting = tokio::time::timeout(PROMOTION_TIMEOUT, store.settled()) => if voting.is_err() {
+        voting = tokio::time::timeout(PROMOTION_TIMEOUT, store.wait_until_ready()) => if voting.is_err() {
             tracing::warn!("this server has not caught up yet; it serves requests, and will vote and publish its addresses once it has");
         }
     }

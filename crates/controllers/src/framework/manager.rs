@@ -9,7 +9,7 @@ use kube::Client;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
-use tricorn_client::{Clock, Informers, Objects, Recorder, RequestError, survive};
+use tricorn_client::{Clock, Informers, Objects, Recorder, RequestError, catch_panic};
 use tricorn_meta::UserInfo;
 use tricorn_net::Backoff;
 
@@ -130,7 +130,7 @@ async fn supervise(context: Context, run: Run) {
     let (controller, mut failures) = (context.name, 0);
     loop {
         let (started, shutdown) = (context.clock.instant(), context.shutdown.child_token());
-        let outcome = survive(controller, async { run(Context { shutdown: shutdown.clone(), ..context.clone() }).await }).await;
+        let outcome = catch_panic(controller, async { run(Context { shutdown: shutdown.clone(), ..context.clone() }).await }).await;
         shutdown.cancel();
         if context.shutdown.is_cancelled() {
             return;

@@ -125,7 +125,7 @@ impl Controller {
     /// That does not apply while other nodes still renew their leases.
     fn reset_heartbeats_on_store_outage(&self, error: &RequestError) {
         let now = self.clock.instant();
-        if error.is_of_server() && now - *self.last_renewal.lock() > self.grace / 2 {
+        if error.is_server_error() && now - *self.last_renewal.lock() > self.grace / 2 {
             self.heartbeats.lock().values_mut().for_each(|seen| *seen = now);
         }
     }

@@ -232,7 +232,7 @@ mod tests {
         let grow = async |allowance: Allowance| {
             for so_far in 1..=size {
                 if !allowance.try_grow(so_far * MIB) {
-                    return Err(mvcc::Error::Abandoned.into());
+                    return Err(mvcc::Error::Canceled.into());
                 }
                 made.set(made.get() + 1);
                 tokio::time::sleep(Duration::from_millis(1)).await;

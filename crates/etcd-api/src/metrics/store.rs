@@ -143,7 +143,7 @@ fn encode_snapshot_transfers(out: &mut Encoder<'_>, counters: &Counters) -> fmt:
         let name = |suffix| format!("etcd_network_snapshot_{direction}_{suffix}");
         out.counter(&name("success"), "Snapshot transfers that succeeded.", transfers.outcomes.successes.get())?;
         out.counter(&name("failures"), "Snapshot transfers that failed.", transfers.outcomes.failures.get())?;
-        out.gauge(&name("inflights_total"), "Snapshot transfers in progress.", transfers.under_way.get())?;
+        out.gauge(&name("inflights_total"), "Snapshot transfers in progress.", transfers.in_progress.get())?;
         let durations = Histogram::seconds(&transfers.times.snapshot());
         out.histogram(&name("total_duration_seconds"), "Duration of successful snapshot transfers.", durations)?;
     }
@@ -151,7 +151,7 @@ fn encode_snapshot_transfers(out: &mut Encoder<'_>, counters: &Counters) -> fmt:
 }
 
 fn encode_compactions(out: &mut Encoder<'_>, counters: &Counters) -> fmt::Result {
-    let compactions = &counters.sweeps;
+    let compactions = &counters.purges;
     let name = |suffix| format!("etcd_debugging_mvcc_db_compaction_{suffix}");
     out.counter(&name("keys_total"), "Key versions removed by compaction.", compactions.versions.get())?;
     out.gauge(&name("last"), "Unix time of the last compaction; 0 if there was none since the start.", compactions.last.load(Relaxed))?;

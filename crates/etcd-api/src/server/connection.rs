@@ -136,10 +136,10 @@ impl ConnectionServer {
             .keep_alive_interval(self.config.ping_interval)
             .keep_alive_timeout(self.config.ping_timeout);
         let (server, (handoff, mut handoffs)) = (self.clone(), mpsc::channel(1));
-        let (is_http2, is_closed) = (Arc::new(AtomicBool::new(false)), flusher.asking(|stream| stream.inner.is_closed()));
+        let (is_http2, is_closed) = (Arc::new(AtomicBool::new(false)), flusher.stream_probe(|stream| stream.inner.is_closed()));
         let EtcdApiConfig { ping_interval, ping_timeout, idle_timeout, .. } = *self.config;
         let [stuck, long_stuck] =
-            [ping_interval.map_or(idle_timeout, |interval| interval + ping_timeout), idle_timeout].map(|time| flusher.stuck(time));
+            [ping_interval.map_or(idle_timeout, |interval| interval + ping_timeout), idle_timeout].map(|time| flusher.write_stalled(time));
         // A frozen client's unread responses hold memory that others wait for. HTTP/1 gets the longer timeout: it has no flow control, so a
         // full socket is normal for a slow reader.
         let frozen = Box::pin(async {

@@ -84,7 +84,7 @@ impl ServiceContext {
                 None => return Err(Status::unavailable("etcdserver: this member has not received the cluster's data yet")),
             }
         }
-        if requires_leader(request.metadata()) && !self.store.leadership().borrow().is_in_touch() {
+        if requires_leader(request.metadata()) && !self.store.leadership().borrow().is_receiving_updates() {
             return Err(no_leader());
         }
         Ok(())
@@ -107,7 +107,7 @@ impl ServiceContext {
             return self.tokens.read(token.strip_prefix("Bearer ").unwrap_or(token));
         }
         let certified = request.extensions().get::<ClientName>().filter(|_| metadata.get(GATEWAY_KEY).is_none());
-        certified.map_or(Credential::Nobody, |ClientName(name)| Credential::Name(name.to_string()))
+        certified.map_or(Credential::Anonymous, |ClientName(name)| Credential::Name(name.to_string()))
     }
 }
 

@@ -27,7 +27,7 @@ pub async fn leader_and_follower() -> [TestServer; 2] {
     let joining = member("b", second, Bootstrap::Join { peers: vec![old] });
     let config = StoreConfig { timing, client_urls: vec!["http://b:2379".into()], ..joining };
     let follower = within(Store::start(config)).await.unwrap();
-    within(follower.settled()).await;
+    within(follower.wait_until_ready()).await;
     [TestServer::with_store(leader, |_| {}).await, TestServer::with_store(follower, |_| {}).await]
 }
 

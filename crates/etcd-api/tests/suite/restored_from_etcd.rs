@@ -207,7 +207,7 @@ async fn authentication_stays_enabled_in_both_directions() {
     assert_auth_enforced(&mut c).await;
     restore_etcd(&save_as_root(&mut c).await, false, restore_config(&data)).unwrap();
     let store = within(Store::start(StoreConfig::new("a", RocksDisk::at(&data)))).await.unwrap();
-    within(store.settled()).await;
+    within(store.wait_until_ready()).await;
     let back = TestServer::with_store(store, |_| {}).await;
     assert_auth_enforced(&mut Clients::at(&format!("http://{}", back.address)).await).await;
     back.stop().await;

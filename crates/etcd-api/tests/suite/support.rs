@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
-use tricorn_bench::Port;
+use tricorn_bench::ReservedPort;
 
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -44,7 +44,7 @@ impl TestServer {
         let mut config = StoreConfig::new("t", RocksDisk::at(dir.path()));
         config.client_urls = vec!["http://127.0.0.1:2379".into()];
         let store = within(Store::start(config)).await.unwrap();
-        within(store.settled()).await;
+        within(store.wait_until_ready()).await;
         Self { _dir: Some(dir), ..Self::with_store(store, change).await }
     }
 
@@ -88,7 +88,7 @@ pub fn url(listener: &TcpListener) -> String {
 
 /// The installed etcd, killed on drop.
 pub struct Etcd {
-    _ports: [Port; 2],
+    _ports: [ReservedPort; 2],
     child: Child,
     pub endpoint: String,
     dir: TempDir,
@@ -132,8 +132,8 @@ impl Etcd {
         let program = Self::program()?;
         let dir = tempfile::tempdir().unwrap();
         let (log, data) = (dir.path().join("log"), dir.path().join("data"));
-        let ports = [(); 2].map(|()| Port::reserve().unwrap());
-        let [client, peer] = ports.each_ref().map(Port::url);
+        let ports = [(); 2].map(|()| ReservedPort::reserve().unwrap());
+        let [client, peer] = ports.each_ref().map(ReservedPort::url);
         prepare(&data, &peer);
         let child = Command::new(program)
             .args(["--name", "t", "--data-dir", data.to_str().unwrap(), "--log-level", "error"])

@@ -24,7 +24,7 @@ fn copy(etcd: &Etcd, db: &Path) -> TempDir {
 }
 
 async fn take_over(dir: &Path) -> Result<Store> {
-    assert!(Store::takes_over(dir));
+    assert!(Store::needs_takeover(dir));
     within(Store::start(StoreConfig { bootstrap: Bootstrap::Takeover { wal_dir: None }, ..StoreConfig::new("a", RocksDisk::at(dir)) }))
         .await
 }
@@ -118,7 +118,7 @@ async fn the_wal_is_replayed_onto_a_database_of_any_age() {
             then.revision == header.revision + 1 && then.raft_term > header.raft_term && store.status().applied_index > before.raft_index
         );
         within(store.shutdown()).await.unwrap();
-        assert!(dir.path().join("member").is_file() && !Store::takes_over(dir.path()));
+        assert!(dir.path().join("member").is_file() && !Store::needs_takeover(dir.path()));
         assert!(fs::read(dir.path().join("member.etcd/snap/db")).unwrap() == fs::read(db).unwrap());
     }
 }
@@ -132,7 +132,7 @@ async fn a_refused_takeover_leaves_etcds_data_untouched() {
     let refused = async |dir: &Path, why: &str| {
         let message = take_over(dir).await.err().unwrap().to_string();
         assert!(message.contains(why), "{message}");
-        assert!(dir.join("member/snap/db").is_file() && !Store::has_begun(dir));
+        assert!(dir.join("member/snap/db").is_file() && !Store::is_bootstrapped(dir));
     };
     refused(&etcd.data(), "etcd is still running").await;
 

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio_util::sync::CancellationToken;
-use tricorn_client::streams::carry;
+use tricorn_client::streams::relay;
 use tricorn_proto::cri;
 
 use super::error::HttpError;
@@ -180,7 +180,7 @@ pub(super) fn spawn_relay<S: AsyncRead + AsyncWrite + Send + 'static>(
     let client = hyper::upgrade::on(request);
     tokio::spawn(stop.run_until_cancelled_owned(async move {
         let (Ok(client), Some(backend)) = tokio::join!(client, backend) else { return };
-        if let Err(error) = carry(TokioIo::new(client), backend).await {
+        if let Err(error) = relay(TokioIo::new(client), backend).await {
             tracing::debug!(%error, "an upgraded connection failed");
         }
     }));

@@ -1,6 +1,6 @@
 //! Authorization checks for requests.
 
-use super::permissions::{Permissions, RightsCache};
+use super::permissions::{PermissionCache, Permissions};
 use super::rows::AuthState;
 use crate::read::Reader;
 use crate::table::View;
@@ -37,15 +37,14 @@ impl Access {
     }
 
     /// The access of `caller` to `view`, whose auth state is `state`.
-    pub fn of(caller: Option<&Caller>, state: AuthState, view: &dyn View, cache: &mut RightsCache) -> Result<Self> {
+    pub fn of(caller: Option<&Caller>, state: AuthState, view: &dyn View, cache: &mut PermissionCache) -> Result<Self> {
         let Some(caller) = caller.filter(|_| state.enabled) else { return Ok(Self::unlimited()) };
         let permissions = if caller.user.is_empty() { None } else { cache.get(view, state.revision, &caller.user)? };
         Ok(Self { principal: Some(Principal { caller: caller.clone(), revision: state.revision, permissions }) })
     }
 
     /// Rejects an unauthenticated client.
-    // RENAME: check_authenticated
-    pub fn named(&self) -> Result<()> {
+    pub fn check_authenticated(&self) -> Result<()> {
         match &self.principal {
             Some(principal) if principal.caller.revision == 0 => Err(Error::UserEmpty),
             _ => Ok(()),
@@ -53,8 +52,7 @@ impl Access {
     }
 
     /// Rejects callers without the `root` role.
-    // RENAME: check_root
-    pub fn root(&self) -> Result<()> {
+    pub fn check_root(&self) -> Result<()> {
         let Some(principal) = &self.principal else { return Ok(()) };
         if principal.caller.user.is_empty() {
             return Err(Error::UserEmpty);
@@ -68,7 +66,7 @@ impl Access {
 
     fn keys(&self, is_allowed: impl FnOnce(&Permissions) -> bool) -> Result<()> {
         let Some(principal) = &self.principal else { return Ok(()) };
-        self.named()?;
+        self.check_authenticated()?;
         if principal.caller.revision < principal.revision {
             return Err(Error::AuthOldRevision);
         }
@@ -141,27 +139,25 @@ impl Access {
     }
 
     fn lease(&self, reader: &Reader<'_>, id: i64, is_allowed: impl Fn(&[u8]) -> Result<()>) -> Result<()> {
-        self.named()?;
-        if self.root().is_ok() {
+        self.check_authenticated()?;
+        if self.check_root().is_ok() {
             return Ok(());
         }
         reader.each_lease_key(id, &mut |key| is_allowed(key))
     }
 
     /// A user may be read only by itself and by `root`.
-    // RENAME: check_get_user
-    pub fn see_user(&self, name: &str) -> Result<()> {
+    pub fn check_get_user(&self, name: &str) -> Result<()> {
         match &self.principal {
             Some(principal) if principal.caller.user == name => Ok(()),
-            _ => self.root(),
+            _ => self.check_root(),
         }
     }
 
     /// A role may be read only by its users and by `root`.
-    // RENAME: check_get_role
-    pub fn see_role(&self, role: &str) -> Result<()> {
+    pub fn check_get_role(&self, role: &str) -> Result<()> {
         let permissions = self.principal.as_ref().and_then(|principal| principal.permissions.as_ref());
-        if permissions.is_some_and(|permissions| permissions.has_role(role)) { Ok(()) } else { self.root() }
+        if permissions.is_some_and(|permissions| permissions.has_role(role)) { Ok(()) } else { self.check_root() }
     }
 
     /// Requires permission for a replicated command.
@@ -173,12 +169,12 @@ impl Access {
             Some(Op::Put(put)) => self.with_leases(reader, |leases| self.put(put, leases)),
             Some(Op::DeleteRange(delete)) => self.delete(delete),
             Some(Op::Txn(txn)) => self.txn(reader, txn),
-            Some(Op::LeaseGrant(_) | Op::Group(_)) | None => self.named(),
+            Some(Op::LeaseGrant(_) | Op::Group(_)) | None => self.check_authenticated(),
             Some(Op::LeaseRevoke(request)) => self.write_lease(reader, request.id),
-            Some(Op::Alarm(request)) if request.action() == AlarmAction::Get => self.named(),
+            Some(Op::Alarm(request)) if request.action() == AlarmAction::Get => self.check_authenticated(),
             // A client that logs in is not authenticated yet. Its password was verified before the command was proposed.
             Some(Op::Auth(AuthCommand { op: Some(auth_command::Op::IssueToken(_)) })) => Ok(()),
-            Some(Op::Alarm(_) | Op::Auth(_) | Op::Bump(_) | Op::Compact(_) | Op::LeaseCheckpoint(_) | Op::Quota(_)) => self.root(),
+            Some(Op::Alarm(_) | Op::Auth(_) | Op::Bump(_) | Op::Compact(_) | Op::LeaseCheckpoint(_) | Op::Quota(_)) => self.check_root(),
         }
     }
 }

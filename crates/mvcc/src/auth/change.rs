@@ -1,7 +1,7 @@
 //! Applies commands that change users and roles or issue tokens. Every command is validated before it writes its first row.
 
 use super::rows::{AuthState, ROOT, get, put, remove};
-use crate::pending::Pending;
+use crate::pending::PendingWrites;
 use crate::span::Span;
 use crate::{Error, Result};
 use base64::Engine;
@@ -33,7 +33,7 @@ pub enum TokenChange {
 
 /// Applies one command of the log entry at `index`. Returns the issued token, or an empty string.
 pub(crate) fn run(
-    pending: &mut Pending<'_>,
+    pending: &mut PendingWrites<'_>,
     state: &mut AuthState,
     command: &AuthCommand,
     index: u64,
@@ -61,7 +61,7 @@ pub(crate) fn run(
     Ok(String::new())
 }
 
-fn enable(pending: &Pending<'_>, state: &mut AuthState) -> Result<()> {
+fn enable(pending: &PendingWrites<'_>, state: &mut AuthState) -> Result<()> {
     if !state.enabled {
         let root = get::<User>(pending, ROOT)?.ok_or(Error::RootUserNotFound)?;
         if !root.roles.iter().any(|role| role == ROOT) {
@@ -72,7 +72,7 @@ fn enable(pending: &Pending<'_>, state: &mut AuthState) -> Result<()> {
     Ok(())
 }
 
-fn issue(pending: &Pending<'_>, state: AuthState, request: &IssueToken, index: u64, tokens: &mut Vec<TokenChange>) -> Result<String> {
+fn issue(pending: &PendingWrites<'_>, state: AuthState, request: &IssueToken, index: u64, tokens: &mut Vec<TokenChange>) -> Result<String> {
     if !state.enabled {
         return Err(Error::AuthNotEnabled);
     }
@@ -90,7 +90,7 @@ fn issue(pending: &Pending<'_>, state: AuthState, request: &IssueToken, index: u
 }
 
 /// Changes users or roles. Returns whether the auth revision must be incremented.
-fn change(pending: &mut Pending<'_>, enabled: bool, op: &Op, tokens: &mut Vec<TokenChange>) -> Result<bool> {
+fn change(pending: &mut PendingWrites<'_>, enabled: bool, op: &Op, tokens: &mut Vec<TokenChange>) -> Result<bool> {
     match op {
         Op::UserAdd(request) => user_add(pending, request)?,
         Op::UserDelete(request) => {
@@ -117,7 +117,7 @@ fn decode_hash(encoded: &str) -> Result<Bytes> {
     STANDARD.decode(encoded).map(Bytes::from).map_err(|_| Error::NoPasswordUser)
 }
 
-fn user_add(pending: &mut Pending<'_>, request: &AuthUserAddRequest) -> Result<()> {
+fn user_add(pending: &mut PendingWrites<'_>, request: &AuthUserAddRequest) -> Result<()> {
     if request.name.is_empty() {
         return Err(Error::UserEmpty);
     }
@@ -130,7 +130,7 @@ fn user_add(pending: &mut Pending<'_>, request: &AuthUserAddRequest) -> Result<(
     Ok(())
 }
 
-fn user_delete(pending: &mut Pending<'_>, enabled: bool, request: &AuthUserDeleteRequest) -> Result<()> {
+fn user_delete(pending: &mut PendingWrites<'_>, enabled: bool, request: &AuthUserDeleteRequest) -> Result<()> {
     if enabled && request.name == ROOT {
         return Err(Error::InvalidAuthManagement);
     }
@@ -139,7 +139,7 @@ fn user_delete(pending: &mut Pending<'_>, enabled: bool, request: &AuthUserDelet
     Ok(())
 }
 
-fn user_change_password(pending: &mut Pending<'_>, request: &AuthUserChangePasswordRequest) -> Result<()> {
+fn user_change_password(pending: &mut PendingWrites<'_>, request: &AuthUserChangePasswordRequest) -> Result<()> {
     let mut user = get::<User>(pending, &request.name)?.ok_or(Error::UserNotFound)?;
     let no_password = user.options.is_some_and(|options| options.no_password);
     user.password = if no_password { Bytes::new() } else { decode_hash(&request.hashed_password)? };
@@ -147,7 +147,7 @@ fn user_change_password(pending: &mut Pending<'_>, request: &AuthUserChangePassw
     Ok(())
 }
 
-fn user_grant_role(pending: &mut Pending<'_>, request: &AuthUserGrantRoleRequest) -> Result<bool> {
+fn user_grant_role(pending: &mut PendingWrites<'_>, request: &AuthUserGrantRoleRequest) -> Result<bool> {
     let mut user = get::<User>(pending, &request.user)?.ok_or(Error::UserNotFound)?;
     if request.role != ROOT {
         get::<Role>(pending, &request.role)?.ok_or(Error::RoleNotFound)?;
@@ -158,7 +158,7 @@ fn user_grant_role(pending: &mut Pending<'_>, request: &AuthUserGrantRoleRequest
     Ok(true)
 }
 
-fn user_revoke_role(pending: &mut Pending<'_>, enabled: bool, request: &AuthUserRevokeRoleRequest) -> Result<()> {
+fn user_revoke_role(pending: &mut PendingWrites<'_>, enabled: bool, request: &AuthUserRevokeRoleRequest) -> Result<()> {
     if enabled && request.name == ROOT && request.role == ROOT {
         return Err(Error::InvalidAuthManagement);
     }
@@ -169,7 +169,7 @@ fn user_revoke_role(pending: &mut Pending<'_>, enabled: bool, request: &AuthUser
     Ok(())
 }
 
-fn role_add(pending: &mut Pending<'_>, request: &AuthRoleAddRequest) -> Result<()> {
+fn role_add(pending: &mut PendingWrites<'_>, request: &AuthRoleAddRequest) -> Result<()> {
     if request.name.is_empty() {
         return Err(Error::RoleEmpty);
     }
@@ -180,7 +180,7 @@ fn role_add(pending: &mut Pending<'_>, request: &AuthRoleAddRequest) -> Result<(
     Ok(())
 }
 
-fn role_delete(pending: &mut Pending<'_>, enabled: bool, request: &AuthRoleDeleteRequest) -> Result<()> {
+fn role_delete(pending: &mut PendingWrites<'_>, enabled: bool, request: &AuthRoleDeleteRequest) -> Result<()> {
     if enabled && request.role == ROOT {
         return Err(Error::InvalidAuthManagement);
     }
@@ -197,14 +197,13 @@ fn role_delete(pending: &mut Pending<'_>, enabled: bool, request: &AuthRoleDelet
 
 /// Whether a permission covers at least one key. Others cannot be granted.
 #[must_use]
-// RENAME: is_valid_permission
-pub fn names_keys(permission: &Permission) -> bool {
+pub fn is_valid_permission(permission: &Permission) -> bool {
     !permission.key.is_empty() && !Span::new(&permission.key, &permission.range_end).is_empty()
 }
 
-fn role_grant_permission(pending: &mut Pending<'_>, request: &AuthRoleGrantPermissionRequest) -> Result<()> {
+fn role_grant_permission(pending: &mut PendingWrites<'_>, request: &AuthRoleGrantPermissionRequest) -> Result<()> {
     let wanted = request.perm.as_ref().ok_or(Error::PermissionNotGiven)?;
-    if !names_keys(wanted) {
+    if !is_valid_permission(wanted) {
         return Err(Error::InvalidAuthManagement);
     }
     let mut role = get::<Role>(pending, &request.name)?.ok_or(Error::RoleNotFound)?;
@@ -220,7 +219,7 @@ fn role_grant_permission(pending: &mut Pending<'_>, request: &AuthRoleGrantPermi
     Ok(())
 }
 
-fn role_revoke_permission(pending: &mut Pending<'_>, request: &AuthRoleRevokePermissionRequest) -> Result<()> {
+fn role_revoke_permission(pending: &mut PendingWrites<'_>, request: &AuthRoleRevokePermissionRequest) -> Result<()> {
     let mut role = get::<Role>(pending, &request.role)?.ok_or(Error::RoleNotFound)?;
     let before = role.key_permission.len();
     role.key_permission.retain(|have| have.key != request.key || have.range_end != request.range_end);

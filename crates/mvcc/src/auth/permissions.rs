@@ -132,20 +132,19 @@ impl Permissions {
 
 /// Caches users' permissions for one auth revision.
 #[derive(Debug, Clone, Default)]
-// RENAME: PermissionCache
-pub struct RightsCache {
+pub struct PermissionCache {
     revision: u64,
     users: HashMap<String, Option<Arc<Permissions>>>,
 }
 
 /// All caches are equal, because their content is derived from the rows.
-impl PartialEq for RightsCache {
+impl PartialEq for PermissionCache {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl RightsCache {
+impl PermissionCache {
     /// A user's permissions in `view`, whose auth revision is `revision`.
     pub fn get(&mut self, view: &dyn View, revision: u64, user: &str) -> Result<Option<Arc<Permissions>>> {
         if revision < self.revision {

@@ -1,6 +1,6 @@
 //! Storage of auth data: one row per user and role, in etcd's protobuf messages, and one row for the [`AuthState`].
 
-use crate::pending::Pending;
+use crate::pending::PendingWrites;
 use crate::table::{Table, View};
 use crate::{Error, Result};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -39,7 +39,7 @@ impl AuthState {
         Ok(Self { enabled: *enabled == 1, revision: u64::from_be_bytes(revision) })
     }
 
-    pub(crate) fn write(self, pending: &mut Pending<'_>) {
+    pub(crate) fn write(self, pending: &mut PendingWrites<'_>) {
         let mut row = BytesMut::with_capacity(9);
         row.put_u8(u8::from(self.enabled));
         row.put_u64(self.revision);
@@ -99,10 +99,10 @@ pub(super) fn all<T: AuthRow>(view: &dyn View) -> Result<Vec<T>> {
     Ok(found)
 }
 
-pub(crate) fn put<T: AuthRow>(pending: &mut Pending<'_>, item: &T) {
+pub(crate) fn put<T: AuthRow>(pending: &mut PendingWrites<'_>, item: &T) {
     pending.put(Table::AUTH, key(T::KIND, item.name()), item.encode_to_vec().into());
 }
 
-pub(super) fn remove<T: AuthRow>(pending: &mut Pending<'_>, name: &str) {
+pub(super) fn remove<T: AuthRow>(pending: &mut PendingWrites<'_>, name: &str) {
     pending.delete(Table::AUTH, key(T::KIND, name.as_bytes()));
 }

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::tests::{EmptyView, delete, put, run};
-use crate::{Machine, Pending, View};
+use crate::{Machine, PendingWrites, View};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -35,12 +35,12 @@ fn compact(revision: i64) -> Op {
 }
 
 fn whole(reader: &Reader<'_>) -> Option<Vec<EtcdRow>> {
-    reader.whole::<Error>(&mut || Ok(())).unwrap()
+    reader.export_all::<Error>(&mut || Ok(())).unwrap()
 }
 
 fn in_order(reader: &Reader<'_>) -> Vec<EtcdRow> {
     let mut rows = Vec::<EtcdRow>::new();
-    let exported: Result<()> = reader.in_order(&mut || Ok(()), &mut |key, value| {
+    let exported: Result<()> = reader.export_rows(&mut || Ok(()), &mut |key, value| {
         rows.push((key.len(), [key, value].concat().into_boxed_slice()));
         Ok(())
     });
@@ -51,7 +51,7 @@ fn in_order(reader: &Reader<'_>) -> Vec<EtcdRow> {
 /// Each row's key and total length.
 fn lengths(reader: &Reader<'_>) -> Vec<(Vec<u8>, usize)> {
     let mut rows = Vec::new();
-    let exported: Result<()> = reader.lengths(&mut || Ok(()), &mut |key, length| {
+    let exported: Result<()> = reader.export_lengths(&mut || Ok(()), &mut |key, length| {
         rows.push((key.to_vec(), key.len() + length));
         Ok(())
     });
@@ -61,7 +61,7 @@ fn lengths(reader: &Reader<'_>) -> Vec<(Vec<u8>, usize)> {
 
 #[test]
 fn rows_beyond_the_memory_limit_are_looked_up_in_key_order() {
-    let (mut rows, mut machine) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap());
+    let (mut rows, mut machine) = (PendingWrites::new(&EmptyView), Machine::load(&EmptyView).unwrap());
     for n in 0..100_u32 {
         let [key, ..] = (n * 37 % 101).to_le_bytes();
         run(&mut machine, &mut rows, put(key, vec![7; 100]));
@@ -70,13 +70,13 @@ fn rows_beyond_the_memory_limit_are_looked_up_in_key_order() {
         if purge_position {
             let revision = machine.revision();
             run(&mut machine, &mut rows, compact(revision));
-            while !rows.sweep(1000).unwrap() {}
+            while !rows.purge_compacted(1000).unwrap() {}
         }
         let recording = RecordingView { rows: &rows, looked_up: RefCell::default() };
         let reader = Reader::open(&recording).unwrap();
         let all = whole(&reader).unwrap();
         assert_eq!((all.len(), recording.looked_up.take().len()), (100, 0), "{purge_position}");
-        assert_eq!(whole(&reader.holding(5000)), None);
+        assert_eq!(whole(&reader.with_sort_memory(5000)), None);
         assert_eq!(in_order(&reader), all, "{purge_position}");
         let looked_up = recording.looked_up.take();
         assert!(looked_up.len() == 100 && looked_up.is_sorted(), "{purge_position}");
@@ -85,11 +85,11 @@ fn rows_beyond_the_memory_limit_are_looked_up_in_key_order() {
 
 #[test]
 fn in_memory_export_can_be_canceled() {
-    let (mut rows, mut machine) = (Pending::new(&EmptyView), Machine::load(&EmptyView).unwrap());
+    let (mut rows, mut machine) = (PendingWrites::new(&EmptyView), Machine::load(&EmptyView).unwrap());
     for _ in 0..1100 {
         run(&mut machine, &mut rows, put(1, Vec::new()));
     }
-    assert_eq!(Reader::open(&rows).unwrap().whole(&mut || Err(Error::NoSpace)), Err(Error::NoSpace));
+    assert_eq!(Reader::open(&rows).unwrap().export_all(&mut || Err(Error::NoSpace)), Err(Error::NoSpace));
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn action() -> impl Strategy<Value = Action> {
 proptest! {
     #[test]
     fn export_does_not_depend_on_the_memory_limit(steps in vec(action(), 1..60), held in 0..3000_usize) {
-        let (mut rows, mut machine) = (Pending::new(&EmptyView).apart_from(100), Machine::load(&EmptyView).unwrap());
+        let (mut rows, mut machine) = (PendingWrites::new(&EmptyView).with_blob_threshold(100), Machine::load(&EmptyView).unwrap());
         for action in steps {
             match action {
                 Action::Put(key, value) => run(&mut machine, &mut rows, put(key, value)),
@@ -129,7 +129,7 @@ proptest! {
                 }
                 Action::Compact => {}
                 Action::Purge(most) => {
-                    rows.sweep(most).unwrap();
+                    rows.purge_compacted(most).unwrap();
                 }
             }
         }
@@ -142,7 +142,7 @@ proptest! {
             prop_assert_eq!(reader.hash(0).unwrap().hash, sum);
         }
         for held in [held, usize::MAX] {
-            let little = reader.holding(held);
+            let little = reader.with_sort_memory(held);
             prop_assert!(whole(&little).is_none_or(|rows| rows == all));
             prop_assert_eq!(&in_order(&little), &all);
             prop_assert_eq!(&lengths(&little), &keys);

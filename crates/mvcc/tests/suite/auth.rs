@@ -4,7 +4,7 @@ use crate::rows::{TestStore, bytes, delete, op, put, range, txn};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use proptest::prelude::*;
-use tricorn_mvcc::{Access, AuthState, Code, Error, Permissions, RightsCache, Span, Table, TokenChange};
+use tricorn_mvcc::{Access, AuthState, Code, Error, PermissionCache, Permissions, Span, Table, TokenChange};
 use tricorn_proto::authpb::permission::Type::{self, Read, Readwrite, Write};
 use tricorn_proto::authpb::{Permission, UserAddOptions};
 use tricorn_proto::etcdserverpb::request_op::Request;
@@ -71,7 +71,7 @@ trait Auth {
 impl Auth for TestStore {
     fn auth(&mut self, op: AuthOp) -> Result<Vec<TokenChange>, Error> {
         let applied = self.apply(auth(op));
-        applied.answer.map(|_| applied.tokens)
+        applied.result.map(|_| applied.tokens)
     }
 
     fn by(&mut self, user: &str, op: Op) -> Result<Reply, Error> {
@@ -80,7 +80,7 @@ impl Auth for TestStore {
     }
 
     fn at(&mut self, caller: Caller, op: Op) -> Result<Reply, Error> {
-        self.apply_in(Command { caller: Some(caller), op: Some(op), ..Command::default() }, 1).answer
+        self.apply_in(Command { caller: Some(caller), op: Some(op), ..Command::default() }, 1).result
     }
 
     fn rows_of_auth(&self) -> usize {
@@ -210,7 +210,7 @@ fn permission_cache_respects_the_revision_of_the_view() {
     let mut store = with_auth_enabled();
     let before = (store.rows.clone(), store.machine.auth().revision);
     store.auth(revoke_role("alice", "r")).unwrap();
-    let (after, mut cache) = ((store.rows.clone(), store.machine.auth().revision), RightsCache::default());
+    let (after, mut cache) = ((store.rows.clone(), store.machine.auth().revision), PermissionCache::default());
     let may = [&before, &after, &before, &after].map(|(rows, at)| cache.get(rows, *at, "alice").unwrap().unwrap().may_write(b"w/1", b""));
     assert_eq!(may, [true, false, true, false]);
 }
@@ -278,8 +278,8 @@ fn key_access_requires_permission() {
 #[test]
 fn txn_is_checked_in_all_branches() {
     let mut store = with_auth_enabled();
-    store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 5, ttl: 60 })).answer.unwrap();
-    store.apply(Op::Put(PutRequest { lease: 5, ..put("secret", "v") })).answer.unwrap();
+    store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 5, ttl: 60 })).result.unwrap();
+    store.apply(Op::Put(PutRequest { lease: 5, ..put("secret", "v") })).result.unwrap();
     let compare = |key: &str| Compare { key: bytes(key), ..Compare::default() };
     let read = |key: &str| op(Request::RequestRange(range(key, "")));
     let write = |key: &str| op(Request::RequestPut(put(key, "v")));
@@ -358,14 +358,14 @@ fn users_see_themselves_and_root_sees_all() {
     let reader = store.reader();
     let access = |user: &str| {
         let caller = Caller { user: user.into(), revision: state.revision };
-        Access::of(Some(&caller), state, &store.rows, &mut RightsCache::default()).unwrap()
+        Access::of(Some(&caller), state, &store.rows, &mut PermissionCache::default()).unwrap()
     };
-    assert_eq!(access("alice").see_user("alice"), Ok(()));
-    assert_eq!(access("alice").see_user("root"), Err(Error::PermissionDenied));
-    assert_eq!(access("alice").see_role("r"), Ok(()));
-    assert_eq!(access("alice").see_role("other"), Err(Error::PermissionDenied));
-    assert_eq!(access("root").see_role("other"), Ok(()));
-    assert_eq!(access("").see_user("root"), Err(Error::UserEmpty));
+    assert_eq!(access("alice").check_get_user("alice"), Ok(()));
+    assert_eq!(access("alice").check_get_user("root"), Err(Error::PermissionDenied));
+    assert_eq!(access("alice").check_get_role("r"), Ok(()));
+    assert_eq!(access("alice").check_get_role("other"), Err(Error::PermissionDenied));
+    assert_eq!(access("root").check_get_role("other"), Ok(()));
+    assert_eq!(access("").check_get_user("root"), Err(Error::UserEmpty));
     assert_eq!(reader.user("alice").unwrap().roles, ["r"]);
     assert_eq!(reader.users().unwrap().users, ["alice", "root"]);
     assert_eq!(reader.roles().unwrap().roles, ["other", "r"]);

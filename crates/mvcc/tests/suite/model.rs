@@ -4,7 +4,7 @@ use crate::rows::{Rows, TestStore, delete, export, op, parts, put, range, txn};
 use bytes::Bytes;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
-use tricorn_mvcc::{Change, Error, HistoryLimits, Machine, Pending, Place, Reader, Span, Table, View};
+use tricorn_mvcc::{Change, Error, HistoryLimits, LogPosition, Machine, PendingWrites, Reader, Span, Table, View};
 use tricorn_proto::etcdserverpb::request_op::Request;
 use tricorn_proto::etcdserverpb::{CompactionRequest, RangeRequest};
 use tricorn_proto::mvccpb::event::EventType;
@@ -81,14 +81,14 @@ fn action() -> impl Strategy<Value = Action> {
 fn run(store: &mut TestStore, model: &mut Model, action: &Action) {
     match action {
         Action::Put(key, value) => {
-            store.put(key, value).answer.unwrap();
+            store.put(key, value).result.unwrap();
             model.write(|keys, revision| {
                 model_put(keys, revision, key, value);
                 true
             });
         }
         Action::Delete(start, end) => {
-            store.delete(start, end).answer.unwrap();
+            store.delete(start, end).result.unwrap();
             model.write(|keys, _| model_delete(keys, start, end));
         }
         Action::Both(key, start, end) => {
@@ -105,7 +105,7 @@ fn run(store: &mut TestStore, model: &mut Model, action: &Action) {
         }
         Action::Compact(share) => {
             let revision = 1 + (model.revision() - 1) * i64::from(*share) / 255;
-            let result = store.apply(Op::Compact(CompactionRequest { revision, physical: false })).answer;
+            let result = store.apply(Op::Compact(CompactionRequest { revision, physical: false })).result;
             if revision > model.compacted {
                 result.unwrap();
                 model.compacted = revision;
@@ -149,7 +149,7 @@ fn compare(store: &TestStore, model: &Model) {
 fn by_keys(store: &TestStore, model: &Model) {
     let spans = [Span::One(b"a"), Span::One(b"cd"), Span::Until(b"ab", b"c"), Span::Until(b"c", b"b"), Span::From(b"b")];
     for (from, span) in (1..=model.revision() + 1).zip(spans.into_iter().cycle()) {
-        let found = store.reader().history_of_few(from, span, HistoryLimits::default(), usize::MAX).unwrap();
+        let found = store.reader().history_by_key(from, span, HistoryLimits::default(), usize::MAX).unwrap();
         let logged = (from > model.compacted).then(|| store.reader().history(from, span, HistoryLimits::default()).unwrap());
         assert_eq!(found.map(|all| (all.revisions, all.next)), logged.map(|all| (all.revisions, all.next)), "{span:?} from {from}");
     }
@@ -161,7 +161,7 @@ fn replay(store: &TestStore, model: &Model) {
     let mut keys = model.at(start).clone();
     let mut next = start + 1;
     while next <= model.revision() {
-        let history = store.reader().history(next, Span::From(b"\0"), HistoryLimits { rows: 2, bytes: 1000, previous: true }).unwrap();
+        let history = store.reader().history(next, Span::From(b"\0"), HistoryLimits { rows: 2, bytes: 1000, prev_kv: true }).unwrap();
         assert!(history.next > next, "it goes on");
         for (revision, events) in &history.revisions {
             for event in events {
@@ -218,7 +218,7 @@ proptest! {
         rows.take(stored);
         let mut after = rows.clone();
         after.take(written.clone());
-        let mut pending = Pending::new(&rows);
+        let mut pending = PendingWrites::new(&rows);
         for Change { table, key, value } in written {
             match value {
                 Some(value) => pending.put(table, key, value),
@@ -241,7 +241,7 @@ proptest! {
         let mut alone = TestStore::new();
         let mut rows = Rows::default();
         let mut machine = Machine::load(&rows).unwrap();
-        let mut pending = Pending::new(&rows);
+        let mut pending = PendingWrites::new(&rows);
         for action in steps {
             let asked = match action {
                 Action::Put(key, value) => Op::Put(put(&key, &value)),
@@ -255,14 +255,14 @@ proptest! {
                     Op::Compact(CompactionRequest { revision, physical: false })
                 }
                 Action::Purge(rows) => {
-                    prop_assert_eq!(pending.sweep(rows).unwrap(), alone.purge(rows));
+                    prop_assert_eq!(pending.purge_compacted(rows).unwrap(), alone.purge(rows));
                     continue;
                 }
             };
             let command = Command { op: Some(asked.clone()), ..Command::default() };
-            let batched = machine.apply(&mut pending, &command, Place { term: 1, index: 7 });
+            let batched = machine.apply(&mut pending, &command, LogPosition { term: 1, index: 7 });
             let expected = alone.apply(asked);
-            prop_assert_eq!((batched.answer, batched.events), (expected.answer, expected.events));
+            prop_assert_eq!((batched.result, batched.events), (expected.result, expected.events));
             let reader = Reader::open(&pending).unwrap();
             prop_assert_eq!((reader.revision(), reader.compacted()), (alone.machine.revision(), alone.machine.compacted()));
             prop_assert_eq!(reader.hash_everything().unwrap(), alone.reader().hash_everything().unwrap());
@@ -290,7 +290,7 @@ proptest! {
         let mut done = false;
         while !done {
             done = store.purge(3);
-            let reader = store.reader().holding(200);
+            let reader = store.reader().with_sort_memory(200);
             prop_assert_eq!(reader.hash(0).unwrap(), hash);
             prop_assert_eq!(export(&reader).len(), store.rows.count(Table::CURRENT) + store.rows.count(Table::OLD));
         }

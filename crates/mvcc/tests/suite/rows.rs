@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use tricorn_mvcc::{Applied, Change, Cursor, Error, Machine, Pending, Place, Reader, Result, Table, View};
+use tricorn_mvcc::{Applied, Change, Cursor, Error, LogPosition, Machine, PendingWrites, Reader, Result, Table, View};
 use tricorn_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
 use tricorn_proto::peer::Command;
 use tricorn_proto::peer::answer::Reply;
@@ -59,7 +59,7 @@ impl Cursor for VecCursor<'_> {
 }
 
 /// The batches that the write buffer stores, in order.
-pub fn parts(pending: Pending<'_>) -> Vec<Vec<Change>> {
+pub fn parts(pending: PendingWrites<'_>) -> Vec<Vec<Change>> {
     let mut parts = Vec::new();
     let stored: Result<()> = pending.store(|part| {
         parts.push(part);
@@ -72,12 +72,12 @@ pub fn parts(pending: Pending<'_>) -> Vec<Vec<Change>> {
 /// Exports history in etcd's database format, and checks that the exported lengths match.
 pub fn export(reader: &Reader<'_>) -> Vec<(Bytes, Bytes)> {
     let (mut lengths, mut rows) = (Vec::new(), Vec::new());
-    let listed: Result<()> = reader.lengths(&mut || Ok(()), &mut |key, length| {
+    let listed: Result<()> = reader.export_lengths(&mut || Ok(()), &mut |key, length| {
         lengths.push((Bytes::copy_from_slice(key), length));
         Ok(())
     });
     listed.unwrap();
-    let exported: Result<()> = reader.in_order(&mut || Ok(()), &mut |key, value| {
+    let exported: Result<()> = reader.export_rows(&mut || Ok(()), &mut |key, value| {
         rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
         Ok(())
     });
@@ -109,11 +109,11 @@ impl TestStore {
     }
 
     pub fn apply_in(&mut self, command: Command, term: u64) -> Applied {
-        let mut pending = Pending::new(&self.rows).holding(self.memory_limit).recalling(self.blob_prev_kv);
+        let mut pending = PendingWrites::new(&self.rows).with_superseded_limit(self.memory_limit).with_blob_prev_kv(self.blob_prev_kv);
         if let Some(bytes) = self.blob_threshold {
-            pending = pending.apart_from(bytes);
+            pending = pending.with_blob_threshold(bytes);
         }
-        let applied = self.machine.apply(&mut pending, &command, Place { term, index: 7 });
+        let applied = self.machine.apply(&mut pending, &command, LogPosition { term, index: 7 });
         let changes = parts(pending).concat();
         self.rows.take(changes);
         assert_eq!(self.machine, Machine::load(&self.rows).unwrap(), "the counters are in the rows");
@@ -121,8 +121,8 @@ impl TestStore {
     }
 
     pub fn purge(&mut self, rows: usize) -> bool {
-        let mut pending = Pending::new(&self.rows);
-        let done = pending.sweep(rows).unwrap();
+        let mut pending = PendingWrites::new(&self.rows);
+        let done = pending.purge_compacted(rows).unwrap();
         let changes = parts(pending).concat();
         self.rows.take(changes);
         done
@@ -141,7 +141,7 @@ impl TestStore {
     }
 
     pub fn txn(&mut self, txn: TxnRequest) -> std::result::Result<tricorn_proto::etcdserverpb::TxnResponse, Error> {
-        match self.apply(Op::Txn(txn)).answer? {
+        match self.apply(Op::Txn(txn)).result? {
             Reply::Txn(response) => Ok(response),
             other => panic!("{other:?}"),
         }

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use prost::Message;
 use std::cell::RefCell;
 use tricorn_mvcc::{
-    Change, Cursor, Error, HistoryLimits, LeaseChange, Limits, Machine, Pending, Place, Reader, Span, Table, View, check_command,
-    check_range, is_serializable,
+    Change, Cursor, Error, HistoryLimits, LeaseChange, Limits, LogPosition, Machine, PendingWrites, Reader, Span, Table, View,
+    check_command, check_range, is_serializable,
 };
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -136,18 +136,18 @@ fn export_order_does_not_depend_on_the_memory_limit() {
     let sum = all.iter().flat_map(|(key, value)| [key, value]).fold(crc32c::crc32c(b"key"), |sum, part| crc32c::crc32c_append(sum, part));
     let little = [0, 100, 1000];
     for memory_limit in little {
-        let reader = store.reader().holding(memory_limit);
+        let reader = store.reader().with_sort_memory(memory_limit);
         assert!(export(&reader) == all, "{memory_limit}");
         assert_eq!(reader.hash(0).unwrap().hash, sum, "{memory_limit}");
     }
     // Rows before the purge position are sorted. Later rows come from the log.
-    store.apply(compact(40)).answer.unwrap();
+    store.apply(compact(40)).result.unwrap();
     let hash = store.reader().hash(0).unwrap();
     let mut done = false;
     while !done {
         done = store.purge(7);
         for memory_limit in little {
-            let reader = store.reader().holding(memory_limit);
+            let reader = store.reader().with_sort_memory(memory_limit);
             let left = export(&reader);
             assert_eq!(left.len(), store.rows.count(Table::CURRENT) + store.rows.count(Table::OLD), "{memory_limit}");
             assert!(left.iter().all(|row| all.contains(row)), "{memory_limit}");
@@ -163,7 +163,7 @@ fn watch_can_start_at_the_compacted_revision() {
     let nested = |request| op(Request::RequestTxn(txn(vec![], vec![op(request)], vec![])));
     let ops = [Request::RequestPut(put("a", "1")), Request::RequestDeleteRange(delete("a", "")), Request::RequestPut(put("b", "1"))];
     store.txn(txn(vec![], ops.map(nested).into(), vec![])).unwrap();
-    store.apply(compact(2)).answer.unwrap();
+    store.apply(compact(2)).result.unwrap();
     while !store.purge(9) {}
     let history = store.reader().history(2, Span::From(b"\0"), HistoryLimits::default()).unwrap();
     let listed = history.revisions[0].1.iter().map(|event| event.kv.clone().map(|kv| (kv.key, kv.version)));
@@ -177,16 +177,16 @@ fn record_stored_twice_is_exported_once() {
         store.put(key, "1");
         store.put(key, "2");
     }
-    store.apply(compact(5)).answer.unwrap();
+    store.apply(compact(5)).result.unwrap();
     while !store.purge(9) {}
     let command = Command { op: Some(Op::DeleteRange(delete("a", "d"))), ..Command::default() };
-    let mut pending = Pending::new(&store.rows).holding(0);
-    Machine::load(&store.rows).unwrap().apply(&mut pending, &command, Place { term: 1, index: 7 }).answer.unwrap();
+    let mut pending = PendingWrites::new(&store.rows).with_superseded_limit(0);
+    Machine::load(&store.rows).unwrap().apply(&mut pending, &command, LogPosition { term: 1, index: 7 }).result.unwrap();
     let mut rows = store.rows.clone();
     rows.take(parts(pending).swap_remove(0));
     assert_eq!(rows.count(Table::OLD), store.rows.count(Table::OLD) + 3);
     for memory_limit in [0, 1000] {
-        let reader = Reader::open(&rows).unwrap().holding(memory_limit);
+        let reader = Reader::open(&rows).unwrap().with_sort_memory(memory_limit);
         assert_eq!(export(&reader), export(&store.reader()), "{memory_limit}");
         assert_eq!(reader.hash(0).unwrap(), store.reader().hash(0).unwrap(), "{memory_limit}");
     }
@@ -197,14 +197,14 @@ fn corrupt_alarm_blocks_writes() {
     let mut store = TestStore::new();
     store.put("k", "v");
     let alarm = |action: AlarmAction| Op::Alarm(AlarmRequest { action: action.into(), member_id: 1, alarm: AlarmType::Corrupt.into() });
-    store.apply(alarm(AlarmAction::Activate)).answer.unwrap();
+    store.apply(alarm(AlarmAction::Activate)).result.unwrap();
     let write = vec![op(Request::RequestPut(put("k", "w")))];
     for op in [Op::Put(put("k", "w")), Op::DeleteRange(delete("k", "")), Op::Txn(txn(vec![], write, vec![])), compact(2)] {
-        assert_eq!(store.apply(op).answer.unwrap_err(), Error::Corrupt);
+        assert_eq!(store.apply(op).result.unwrap_err(), Error::Corrupt);
     }
     assert_eq!(store.range("k", "", 0).unwrap(), [("k".to_owned(), "v".to_owned())]);
-    store.apply(alarm(AlarmAction::Deactivate)).answer.unwrap();
-    store.apply(Op::Put(put("k", "w"))).answer.unwrap();
+    store.apply(alarm(AlarmAction::Deactivate)).result.unwrap();
+    store.apply(Op::Put(put("k", "w"))).result.unwrap();
 }
 
 #[test]
@@ -214,7 +214,7 @@ fn alarms_are_per_member_and_a_new_quota_clears_nospace() {
     let mut store = TestStore::new();
     let alarm = |store: &mut TestStore, action: AlarmAction, member_id, kind: AlarmType| {
         let request = AlarmRequest { action: action.into(), member_id, alarm: kind.into() };
-        let Reply::Alarm(response) = store.apply(Op::Alarm(request)).answer.unwrap() else { panic!("no answer to an alarm") };
+        let Reply::Alarm(response) = store.apply(Op::Alarm(request)).result.unwrap() else { panic!("no answer to an alarm") };
         Vec::from_iter(response.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())))
     };
     for (member, kind) in [(1, Nospace), (1, Nospace), (1, Corrupt), (2, Nospace)] {
@@ -223,7 +223,7 @@ fn alarms_are_per_member_and_a_new_quota_clears_nospace() {
     assert_eq!(alarm(&mut store, Get, 0, Nospace), [(1, Nospace), (2, Nospace)]);
     assert_eq!(alarm(&mut store, Deactivate, 1, Nospace), [(1, Nospace)]);
     assert_eq!(alarm(&mut store, Get, 0, AlarmType::None), [(1, Corrupt), (2, Nospace)]);
-    store.apply(Op::Quota(SetQuota { bytes: 7 })).answer.unwrap();
+    store.apply(Op::Quota(SetQuota { bytes: 7 })).result.unwrap();
     assert_eq!((alarm(&mut store, Get, 0, AlarmType::None), store.machine.quota()), (vec![(1, Corrupt)], Some(7)));
 }
 
@@ -231,7 +231,7 @@ fn alarms_are_per_member_and_a_new_quota_clears_nospace() {
 fn revision_bump_compacts_all_history() {
     let mut store = TestStore::new();
     store.put("k", "v");
-    store.apply(Op::Bump(BumpRevision { by: 10 })).answer.unwrap();
+    store.apply(Op::Bump(BumpRevision { by: 10 })).result.unwrap();
     assert_eq!((store.machine.revision(), store.range("k", "", 12).unwrap().len()), (12, 1));
     assert_eq!((store.range("k", "", 11), store.reader().hash(11)), (Err(Error::Compacted), Err(Error::Compacted)));
 }
@@ -267,7 +267,7 @@ fn full_hash_covers_keys_and_values() {
 fn alarm_of_type_none_is_not_raised() {
     let mut store = TestStore::new();
     let request = AlarmRequest { action: AlarmAction::Activate.into(), member_id: 1, alarm: AlarmType::None.into() };
-    let Reply::Alarm(response) = store.apply(Op::Alarm(request)).answer.unwrap() else { panic!("no answer to an alarm") };
+    let Reply::Alarm(response) = store.apply(Op::Alarm(request)).result.unwrap() else { panic!("no answer to an alarm") };
     assert!(response.alarms.is_empty() && store.machine.alarms().is_empty());
 }
 
@@ -277,11 +277,11 @@ fn export_can_be_canceled() {
     for n in 0..1100 {
         store.put(&format!("{n}"), "");
     }
-    store.apply(compact(1101)).answer.unwrap();
+    store.apply(compact(1101)).result.unwrap();
     while !store.purge(5000) {}
     let reader = store.reader();
-    let listed = reader.lengths(&mut || Err(Error::NoSpace), &mut |_, _| panic!("no row is expected"));
-    let exported = reader.in_order(&mut || Err(Error::NoSpace), &mut |_, _| panic!("no row is expected"));
+    let listed = reader.export_lengths(&mut || Err(Error::NoSpace), &mut |_, _| panic!("no row is expected"));
+    let exported = reader.export_rows(&mut || Err(Error::NoSpace), &mut |_, _| panic!("no row is expected"));
     assert_eq!([listed, exported], [Err(Error::NoSpace), Err(Error::NoSpace)]);
 }
 
@@ -294,10 +294,10 @@ fn response_of_a_write_txn_is_bounded() {
     let reads = |times| vec![op(Request::RequestRange(range("large", "larger"))); times];
     let write = || op(Request::RequestPut(put("small", "written")));
     let few = store.apply(Op::Txn(txn(vec![], [reads(3), vec![write()]].concat(), vec![])));
-    assert!(few.answer.is_ok());
+    assert!(few.result.is_ok());
     let many = store.apply(Op::Txn(txn(vec![], [reads(50), vec![write()]].concat(), vec![])));
-    let error = many.answer.unwrap_err();
-    assert!(matches!(error, Error::AnswerTooLarge { .. }), "{error}");
+    let error = many.result.unwrap_err();
+    assert!(matches!(error, Error::ResponseTooLarge { .. }), "{error}");
     // As when gRPC cannot send a response, the write still applies.
     assert_eq!(store.reader().range(&range("small", "")).unwrap().kvs[0].version, 2);
 }
@@ -311,7 +311,7 @@ fn values_copied_by_one_entry_are_bounded() {
     let keep = PutRequest { ignore_value: true, ..put("k", "") };
     let within =
         Op::Txn(txn(vec![], vec![op(Request::RequestTxn(txn(vec![], vec![op(Request::RequestPut(keep.clone()))], vec![])))], vec![]));
-    let mut pending = Pending::new(&store.rows).with_copy_limit(2500);
+    let mut pending = PendingWrites::new(&store.rows).with_copy_limit(2500);
     for (index, op, refusal) in [
         (8, Op::Put(keep.clone()), None),
         (8, within.clone(), None),
@@ -320,8 +320,8 @@ fn values_copied_by_one_entry_are_bounded() {
         (8, Op::Put(put("other", "x")), None),
         (9, within, None),
     ] {
-        let applied = store.machine.apply(&mut pending, &Command { op: Some(op), ..Command::default() }, Place { term: 1, index });
-        assert_eq!((applied.events.is_empty(), applied.answer.err()), (refusal.is_some(), refusal));
+        let applied = store.machine.apply(&mut pending, &Command { op: Some(op), ..Command::default() }, LogPosition { term: 1, index });
+        assert_eq!((applied.events.is_empty(), applied.result.err()), (refusal.is_some(), refusal));
     }
 }
 
@@ -335,24 +335,24 @@ fn large_delete_is_atomic_and_uses_bounded_memory() {
 fn assert_atomic_with_bounded_memory(op: Op) {
     // A few large rows stand for many small ones.
     let mut store = TestStore { blob_threshold: Some(usize::MAX), ..TestStore::new() };
-    store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 9, ttl: 60 })).answer.unwrap();
+    store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 9, ttl: 60 })).result.unwrap();
     for n in 0..10 {
         for megabytes in [1, 2] {
             let value = format!("{n}").repeat(megabytes << 20);
-            store.apply(Op::Put(PutRequest { lease: 9, ..put(&format!("k{n}"), &value) })).answer.unwrap();
+            store.apply(Op::Put(PutRequest { lease: 9, ..put(&format!("k{n}"), &value) })).result.unwrap();
         }
     }
     let command = Command { op: Some(op), ..Command::default() };
     let run = |rows: &Rows| {
-        let mut pending = Pending::new(rows).holding(3 << 20);
-        let applied = Machine::load(rows).unwrap().apply(&mut pending, &command, Place { term: 1, index: 7 });
+        let mut pending = PendingWrites::new(rows).with_superseded_limit(3 << 20);
+        let applied = Machine::load(rows).unwrap().apply(&mut pending, &command, LogPosition { term: 1, index: 7 });
         let known = |event: &Event| event.prev_kv.is_some();
         assert_eq!(applied.events.iter().map(known).collect::<Vec<_>>(), [&[true][..], &[false; 9]].concat());
         parts(pending)
     };
     let seen = |rows: &Rows| {
         let reader = Reader::open(rows).unwrap();
-        let history = reader.history(2, Span::From(b"\0"), HistoryLimits { rows: 100, bytes: usize::MAX, previous: true }).unwrap();
+        let history = reader.history(2, Span::From(b"\0"), HistoryLimits { rows: 100, bytes: usize::MAX, prev_kv: true }).unwrap();
         let ranges = [0, 7].map(|revision| reader.range(&RangeRequest { revision, ..range("k", "l") }).unwrap());
         (ranges, history.revisions, reader.hash(0).unwrap(), reader.hash_everything().unwrap(), export(&reader))
     };
@@ -370,7 +370,7 @@ fn assert_atomic_with_bounded_memory(op: Op) {
     store.rows.take(all.concat());
     assert!(rows == store.rows);
     for previous in [true, false] {
-        let limits = HistoryLimits { rows: 1, bytes: 1, previous };
+        let limits = HistoryLimits { rows: 1, bytes: 1, prev_kv: previous };
         let history = Reader::open(&rows).unwrap().history(22, Span::From(b"k3"), limits).unwrap();
         let listed = |event: &Event| event.prev_kv.as_ref().map(|kv| kv.value.len());
         let expected = [previous.then_some(2 << 20); 7];
@@ -400,16 +400,16 @@ fn blob_is_written_once_and_read_only_when_needed() {
     let same = compare("a", CompareResult::Equal, CompareTarget::Value, TargetUnion::Value(bytes(&large)));
     assert!(store.txn(txn(vec![same], vec![], vec![])).unwrap().succeeded);
     for blob_prev_kv in [false, true] {
-        let mut pending = Pending::new(&store.rows).recalling(blob_prev_kv);
+        let mut pending = PendingWrites::new(&store.rows).with_blob_prev_kv(blob_prev_kv);
         let command = Command { op: Some(Op::Put(put("a", ""))), ..Command::default() };
-        Machine::load(&store.rows).unwrap().apply(&mut pending, &command, Place { term: 1, index: 7 }).answer.unwrap();
+        Machine::load(&store.rows).unwrap().apply(&mut pending, &command, LogPosition { term: 1, index: 7 }).result.unwrap();
         assert_eq!(pending.bytes() > large.len(), blob_prev_kv, "what is read for an event makes a batch full sooner");
     }
     // The memory limit fits one value, or none.
     for (blob_prev_kv, memory_limit, has_prev_kv) in [(false, 5000, false), (true, 5000, true), (true, 4000, false)] {
         (store.blob_prev_kv, store.memory_limit) = (blob_prev_kv, memory_limit);
         let applied = store.apply(Op::Put(PutRequest { ignore_value: true, prev_kv: true, ..put("a", "") }));
-        let (Ok(Reply::Put(answer)), [event]) = (applied.answer, &applied.events[..]) else { panic!("no answer to a put") };
+        let (Ok(Reply::Put(answer)), [event]) = (applied.result, &applied.events[..]) else { panic!("no answer to a put") };
         assert_eq!([&answer.prev_kv, &event.kv].map(|kv| kv.as_ref().unwrap().value == large), [true; 2]);
         assert_eq!(event.prev_kv, answer.prev_kv.filter(|_| has_prev_kv));
     }
@@ -423,7 +423,7 @@ fn write_applies_even_if_its_response_is_too_large() {
     for key in &keys {
         store.put(key, &"x".repeat(1 << 20));
     }
-    let Reply::DeleteRange(few) = store.delete("k10", "k20").answer.unwrap() else { panic!("no answer to a deletion") };
+    let Reply::DeleteRange(few) = store.delete("k10", "k20").result.unwrap() else { panic!("no answer to a deletion") };
     assert_eq!((few.deleted, few.prev_kvs.len()), (10, 10));
     for key in &keys[..10] {
         store.put(key, &"x".repeat(1 << 20));
@@ -432,8 +432,8 @@ fn write_applies_even_if_its_response_is_too_large() {
     let put_all = Op::Txn(txn(vec![], puts.collect(), vec![]));
     for (write, left) in [(put_all, 70), (Op::DeleteRange(delete("k", "l")), 0)] {
         let before = store.machine.revision();
-        let error = store.apply(write).answer.unwrap_err();
-        assert!(matches!(error, Error::AnswerTooLarge { .. }), "{error}");
+        let error = store.apply(write).result.unwrap_err();
+        assert!(matches!(error, Error::ResponseTooLarge { .. }), "{error}");
         assert_eq!((store.machine.revision(), store.reader().range(&range("k", "l")).unwrap().count), (before + 1, left));
     }
 }
@@ -442,14 +442,14 @@ fn write_applies_even_if_its_response_is_too_large() {
 fn puts_can_keep_value_or_lease() {
     let mut store = TestStore::new();
     let keep = |value: bool, lease: bool| Op::Put(PutRequest { ignore_value: value, ignore_lease: lease, prev_kv: true, ..put("a", "") });
-    assert_eq!(store.apply(keep(true, false)).answer.unwrap_err(), Error::KeyNotFound);
-    assert_eq!(store.apply(Op::Put(PutRequest { lease: 9, ..put("a", "1") })).answer.unwrap_err(), Error::LeaseNotFound);
+    assert_eq!(store.apply(keep(true, false)).result.unwrap_err(), Error::KeyNotFound);
+    assert_eq!(store.apply(Op::Put(PutRequest { lease: 9, ..put("a", "1") })).result.unwrap_err(), Error::LeaseNotFound);
     assert_eq!(store.machine.revision(), 1);
-    store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 9, ttl: 10 })).answer.unwrap();
-    store.apply(Op::Put(PutRequest { lease: 9, ..put("a", "1") })).answer.unwrap();
-    store.apply(Op::Put(PutRequest { ignore_lease: true, ..put("a", "2") })).answer.unwrap();
+    store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 9, ttl: 10 })).result.unwrap();
+    store.apply(Op::Put(PutRequest { lease: 9, ..put("a", "1") })).result.unwrap();
+    store.apply(Op::Put(PutRequest { ignore_lease: true, ..put("a", "2") })).result.unwrap();
     assert_eq!(store.reader().lease_keys(9).unwrap(), ["a"]);
-    let Reply::Put(response) = store.apply(keep(true, false)).answer.unwrap() else { panic!() };
+    let Reply::Put(response) = store.apply(keep(true, false)).result.unwrap() else { panic!() };
     assert_eq!(response.prev_kv.unwrap().lease, 9);
     let kv = store.reader().range(&range("a", "")).unwrap().kvs.remove(0);
     assert_eq!((kv.value.as_ref(), kv.lease), (b"2".as_ref(), 0));
@@ -590,9 +590,9 @@ fn compaction_purges_unreachable_rows() {
         store.put("b", "x");
         store.delete("b", "");
     }
-    assert_eq!(store.apply(compact(99)).answer.unwrap_err(), Error::FutureRevision);
-    store.apply(compact(20)).answer.unwrap();
-    assert_eq!(store.apply(compact(20)).answer.unwrap_err(), Error::Compacted);
+    assert_eq!(store.apply(compact(99)).result.unwrap_err(), Error::FutureRevision);
+    store.apply(compact(20)).result.unwrap();
+    assert_eq!(store.apply(compact(20)).result.unwrap_err(), Error::Compacted);
     assert_eq!(store.range("a", "", 19), Err(Error::Compacted));
     let before = (store.range("a", "\0", 20).unwrap(), store.range("a", "\0", 25).unwrap(), store.reader().hash(0).unwrap().hash);
     let mut steps = 0;
@@ -605,7 +605,7 @@ fn compaction_purges_unreachable_rows() {
     let history = store.reader().history(21, Span::One(b"a"), HistoryLimits::default()).unwrap();
     assert_eq!(history.revisions.len(), 3);
     assert!(history.revisions[0].1[0].prev_kv.is_some());
-    store.apply(compact(31)).answer.unwrap();
+    store.apply(compact(31)).result.unwrap();
     while !store.purge(4) {}
     assert_eq!(store.rows.count(Table::CURRENT), 1);
     assert_eq!(store.rows.count(Table::LOG), 1, "the last revision itself");
@@ -619,10 +619,10 @@ fn compaction_during_a_purge_is_purged_too() {
         store.put(key, "");
     }
     store.delete("a", "e");
-    store.apply(compact(6)).answer.unwrap();
+    store.apply(compact(6)).result.unwrap();
     assert!(!store.purge(6), "the purge stops among the deletions");
     store.put("a", "");
-    store.apply(compact(7)).answer.unwrap();
+    store.apply(compact(7)).result.unwrap();
     while !store.purge(6) {}
     assert_eq!([Table::OLD, Table::LOG].map(|table| store.rows.count(table)), [0, 1]);
 }
@@ -646,10 +646,10 @@ fn purge_never_rescans_deleted_rows() {
     (0..50).for_each(|n| drop(store.put(&format!("k{n}"), "")));
     store.delete("k", "l");
     let last = store.put("a", "").revision;
-    store.apply(compact(last)).answer.unwrap();
+    store.apply(compact(last)).result.unwrap();
     let seen = Seen(&store.rows, RefCell::default());
-    let mut pending = Pending::new(&seen);
-    while !pending.sweep(5).unwrap() {}
+    let mut pending = PendingWrites::new(&seen);
+    while !pending.purge_compacted(5).unwrap() {}
     let changes = parts(pending).concat();
     assert!(seen.1.take().is_sorted_by(|one, next| one < next));
     store.rows.take(changes);
@@ -663,7 +663,7 @@ fn history_by_key_works_within_its_limits() {
         store.put(key, "12345");
     }
     let found = |span, rows, looks| {
-        let history = store.reader().history_of_few(102, span, HistoryLimits { rows, ..HistoryLimits::default() }, looks).unwrap();
+        let history = store.reader().history_by_key(102, span, HistoryLimits { rows, ..HistoryLimits::default() }, looks).unwrap();
         history.map(|history| history.revisions.iter().map(|(revision, _)| *revision).collect::<Vec<_>>())
     };
     assert_eq!(found(Span::One(b"a"), 1, 2), Some(vec![104]), "its old versions are passed");
@@ -671,8 +671,8 @@ fn history_by_key_works_within_its_limits() {
     assert_eq!(found(Span::Until(b"a", b"c"), 5, 5), None);
     assert_eq!(found(Span::One(b"b"), 2, 10), None);
     for (previous, revisions, next) in [(false, 3, 107), (true, 2, 106)] {
-        let limits = HistoryLimits { rows: 3, bytes: 2 * size_of::<tricorn_proto::mvccpb::Event>() + 15, previous };
-        let history = store.reader().history_of_few(102, Span::One(b"b"), limits, 10).unwrap().unwrap();
+        let limits = HistoryLimits { rows: 3, bytes: 2 * size_of::<tricorn_proto::mvccpb::Event>() + 15, prev_kv: previous };
+        let history = store.reader().history_by_key(102, Span::One(b"b"), limits, 10).unwrap().unwrap();
         assert_eq!((history.revisions.len(), history.next), (revisions, next), "prev_kv counts towards the byte limit");
     }
 }
@@ -683,7 +683,7 @@ fn a_deletion_at_the_compacted_revision_is_not_in_the_checksum() {
     let mut store = TestStore::new();
     store.put("a", "1");
     store.delete("a", "");
-    store.apply(compact(3)).answer.unwrap();
+    store.apply(compact(3)).result.unwrap();
     let nothing = crc32c::crc32c(b"key");
     assert_eq!(store.reader().hash(0).unwrap().hash, nothing);
     while !store.purge(9) {}
@@ -695,8 +695,8 @@ fn every_lease_has_its_own_keys() {
     let mut store = TestStore::new();
     let ids = [1, 2, 255, 256, i64::MAX, i64::MIN, -1];
     for id in ids {
-        store.apply(Op::LeaseGrant(LeaseGrantRequest { id, ttl: 60 })).answer.unwrap();
-        store.apply(Op::Put(PutRequest { lease: id, ..put(&id.to_string(), "") })).answer.unwrap();
+        store.apply(Op::LeaseGrant(LeaseGrantRequest { id, ttl: 60 })).result.unwrap();
+        store.apply(Op::Put(PutRequest { lease: id, ..put(&id.to_string(), "") })).result.unwrap();
     }
     for id in ids {
         assert_eq!(store.reader().lease_keys(id).unwrap(), [id.to_string()]);
@@ -706,42 +706,42 @@ fn every_lease_has_its_own_keys() {
 #[test]
 fn revoke_deletes_all_lease_keys_in_one_revision() {
     let mut store = TestStore::new();
-    assert_eq!(store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 9_000_000_001 })).answer.unwrap_err(), Error::LeaseTtlTooLarge);
+    assert_eq!(store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 9_000_000_001 })).result.unwrap_err(), Error::LeaseTtlTooLarge);
     let granted = store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 60 }));
     assert!(matches!(granted.leases[..], [LeaseChange::Granted(lease)] if lease.granted == 60));
-    assert_eq!(store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 60 })).answer.unwrap_err(), Error::LeaseExists);
+    assert_eq!(store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 60 })).result.unwrap_err(), Error::LeaseExists);
     for key in ["c", "a", "b"] {
-        store.apply(Op::Put(PutRequest { lease: 1, ..put(key, "") })).answer.unwrap();
+        store.apply(Op::Put(PutRequest { lease: 1, ..put(key, "") })).result.unwrap();
     }
     let mark = LeaseCheckpoint { id: 1, remaining_ttl: 20 };
-    store.apply(Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints: vec![mark] })).answer.unwrap();
-    assert_eq!(store.reader().lease(1).unwrap().unwrap().left(), 20);
+    store.apply(Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints: vec![mark] })).result.unwrap();
+    assert_eq!(store.reader().lease(1).unwrap().unwrap().remaining_ttl(), 20);
     store.delete("b", "");
     let revoked = store.apply(Op::LeaseRevoke(LeaseRevokeRequest { id: 1 }));
     let keys: Vec<_> = revoked.events.iter().map(|event| event.kv.as_ref().unwrap().key.clone()).collect();
     assert_eq!(keys, ["a", "c"]);
     assert!(revoked.events.iter().all(|event| event.kv.as_ref().unwrap().mod_revision == revoked.revision));
-    assert_eq!(store.apply(Op::LeaseRevoke(LeaseRevokeRequest { id: 1 })).answer.unwrap_err(), Error::LeaseNotFound);
+    assert_eq!(store.apply(Op::LeaseRevoke(LeaseRevokeRequest { id: 1 })).result.unwrap_err(), Error::LeaseNotFound);
     assert_eq!((store.rows.count(Table::LEASE), store.rows.count(Table::LEASE_KEY)), (0, 0));
 }
 
 #[test]
 fn command_for_an_old_grant_ignores_a_new_lease_with_the_same_id() {
     let mut store = TestStore::new();
-    store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 60 })).answer.unwrap();
+    store.apply(Op::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 60 })).result.unwrap();
     let lease = store.reader().lease(1).unwrap().unwrap();
-    assert_ne!(lease.grant, 0);
+    assert_ne!(lease.grant_index, 0);
     let mark = Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints: vec![LeaseCheckpoint { id: 1, remaining_ttl: 2 }] });
     let revoke = Op::LeaseRevoke(LeaseRevokeRequest { id: 1 });
     for (op, grant, left) in [
-        (&mark, lease.grant - 1, Some(60)),
-        (&revoke, lease.grant - 1, Some(60)),
-        (&mark, lease.grant, Some(2)),
-        (&revoke, lease.grant, None),
+        (&mark, lease.grant_index - 1, Some(60)),
+        (&revoke, lease.grant_index - 1, Some(60)),
+        (&mark, lease.grant_index, Some(2)),
+        (&revoke, lease.grant_index, None),
     ] {
         let applied = store.apply_in(Command { grants: vec![grant], op: Some(op.clone()), ..Command::default() }, 1);
-        assert_eq!(applied.leases.len(), usize::from(grant == lease.grant), "{op:?} of {grant}");
-        assert_eq!(store.reader().lease(1).unwrap().map(|lease| lease.left()), left, "{op:?} of {grant}");
+        assert_eq!(applied.leases.len(), usize::from(grant == lease.grant_index), "{op:?} of {grant}");
+        assert_eq!(store.reader().lease(1).unwrap().map(|lease| lease.remaining_ttl()), left, "{op:?} of {grant}");
     }
 }
 
@@ -749,7 +749,7 @@ fn command_for_an_old_grant_ignores_a_new_lease_with_the_same_id() {
 fn a_fenced_command_changes_nothing_in_another_term() {
     let mut store = TestStore::new();
     let command = Command { fence: Some(4), op: Some(Op::Put(put("a", "1"))), ..Command::default() };
-    assert_eq!(store.apply_in(command.clone(), 5).answer.unwrap_err(), Error::Fenced { fence: 4, term: 5 });
+    assert_eq!(store.apply_in(command.clone(), 5).result.unwrap_err(), Error::Fenced { fence: 4, term: 5 });
     assert_eq!(store.machine.revision(), 1);
     assert_eq!(store.apply_in(command, 4).revision, 2);
 }
@@ -781,7 +781,7 @@ fn state_with_an_invalid_revision_is_rejected() {
         let mut rows = Rows::default();
         rows.take(vec![Change { table: Table::META, key: bytes("revision"), value: Some(revision.to_be_bytes().to_vec().into()) }]);
         let refusal = (!is_valid).then(|| Error::State(format!("the newest revision cannot be {revision}")));
-        let bumped = tricorn_mvcc::bump(&mut Pending::new(&rows), 0, false);
+        let bumped = tricorn_mvcc::bump(&mut PendingWrites::new(&rows), 0, false);
         assert_eq!([Reader::open(&rows).err(), Machine::load(&rows).err(), bumped.err()], [(); 3].map(|()| refusal.clone()));
     }
 }

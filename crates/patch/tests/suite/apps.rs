@@ -4,11 +4,11 @@ use std::sync::OnceLock;
 
 use serde_json::{Value, json};
 use tricorn_meta::Status;
-use tricorn_patch::{FieldSet, Writer, apply, reset_fields, track_update};
-use tricorn_schema::{Definitions, Node, Written};
+use tricorn_patch::{FieldSet, WriteContext, apply, reset_fields, track_update};
+use tricorn_schema::{Definitions, Presence, SchemaNode};
 
 /// The type `App`: a Deployment cut down to one of each kind of list and map.
-pub fn app() -> Node<'static> {
+pub fn app() -> SchemaNode<'static> {
     static DEFINITIONS: OnceLock<Definitions> = OnceLock::new();
     let text = json!({"type": "string"});
     let map = json!({"type": "object", "additionalProperties": text});
@@ -33,9 +33,9 @@ pub fn app() -> Node<'static> {
                 "ports": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["port", "protocol"],
                     "x-kubernetes-patch-strategy": "merge", "x-kubernetes-patch-merge-key": "port",
                     "items": {"type": "object", "properties": {"port": {"type": "integer"}, "protocol": {"type": "string", "default": "TCP"}, "name": text}}}}}}}));
-        all.set_presence("App", "spec", Written::Always);
-        all.set_presence("Spec", "strategy", Written::Always);
-        all.set_presence("Spec", "containers", Written::NullIfEmpty);
+        all.set_presence("App", "spec", Presence::Always);
+        all.set_presence("Spec", "strategy", Presence::Always);
+        all.set_presence("Spec", "containers", Presence::NullIfEmpty);
         all
     });
     definitions.node("App").unwrap()
@@ -56,12 +56,12 @@ pub fn at(second: u32) -> String {
     format!("2026-01-01T00:{:02}:{:02}Z", second / 60, second % 60)
 }
 
-pub fn writer<'a>(manager: &'a str, time: &'a str) -> Writer<'a> {
-    Writer { manager, api_version: "apps/v1", time, subresource: "", builtin: true, reset: no_reset() }
+pub fn writer<'a>(manager: &'a str, time: &'a str) -> WriteContext<'a> {
+    WriteContext { manager, api_version: "apps/v1", time, subresource: "", builtin: true, reset: no_reset() }
 }
 
-pub fn status_writer<'a>(manager: &'a str, time: &'a str) -> Writer<'a> {
-    Writer { subresource: "status", reset: status_reset(), ..writer(manager, time) }
+pub fn status_writer<'a>(manager: &'a str, time: &'a str) -> WriteContext<'a> {
+    WriteContext { subresource: "status", reset: status_reset(), ..writer(manager, time) }
 }
 
 /// An object of the type with a spec.

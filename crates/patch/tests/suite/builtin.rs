@@ -1,10 +1,10 @@
 //! Managed fields and kubectl's patches for built-in kinds, compared with upstream's results.
 
 use serde_json::{Value, json};
-use tricorn_patch::{FieldSet, Writer, apply, reset_fields, strategic_merge, track_update};
-use tricorn_schema::{Node, Resource, catalog};
+use tricorn_patch::{FieldSet, WriteContext, apply, reset_fields, strategic_merge, track_update};
+use tricorn_schema::{Resource, SchemaNode, catalog};
 
-fn node(group: &str, version: &str, plural: &str) -> Node<'static> {
+fn node(group: &str, version: &str, plural: &str) -> SchemaNode<'static> {
     catalog().resource(group, version, plural).and_then(Resource::schema).unwrap()
 }
 
@@ -23,7 +23,7 @@ fn deployment() -> Value {
 fn created_deployment_has_upstream_managed_fields() {
     let mut new = deployment();
     let reset = reset_fields("deployments", "", true);
-    let writer = Writer {
+    let writer = WriteContext {
         manager: "kubectl-create",
         api_version: "apps/v1",
         time: "2026-01-01T00:00:00Z",
@@ -52,7 +52,8 @@ fn applied_service_has_upstream_managed_fields() {
     let config = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s", "namespace": "default"},
         "spec": {"selector": {"app": "a"}, "ports": [{"port": 80, "targetPort": "http"}]}});
     let reset = reset_fields("services", "", true);
-    let writer = Writer { manager: "me", api_version: "v1", time: "2026-01-01T00:00:00Z", subresource: "", builtin: true, reset: &reset };
+    let writer =
+        WriteContext { manager: "me", api_version: "v1", time: "2026-01-01T00:00:00Z", subresource: "", builtin: true, reset: &reset };
     let service = node("", "v1", "services");
     let new = apply(service, None, &config, &writer, false).unwrap();
     assert_eq!(
@@ -70,11 +71,12 @@ fn applied_null_fields_are_dropped() {
     let config = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "default", "creationTimestamp": null},
         "spec": {"nodeName": null, "containers": [{"name": "c", "args": null}], "tolerations": [{"key": "k", "operator": "Exists", "value": null}]}});
     let reset = reset_fields("pods", "", true);
-    let writer = Writer { manager: "me", api_version: "v1", time: "2026-01-01T00:00:00Z", subresource: "", builtin: true, reset: &reset };
+    let writer =
+        WriteContext { manager: "me", api_version: "v1", time: "2026-01-01T00:00:00Z", subresource: "", builtin: true, reset: &reset };
     let pods = node("", "v1", "pods");
     let new = apply(pods, None, &config, &writer, false).unwrap();
     assert_eq!(new["spec"], json!({"containers": [{"name": "c"}], "tolerations": [{"key": "k", "operator": "Exists"}]}));
-    let later = Writer { time: "2026-01-01T00:00:09Z", ..writer };
+    let later = WriteContext { time: "2026-01-01T00:00:09Z", ..writer };
     assert_eq!(apply(pods, Some(&new), &config, &later, false).unwrap(), new);
 }
 
@@ -86,7 +88,7 @@ fn owned_map_survives_removal_of_its_last_key() {
         for (manager, data) in [("keys", Some(json!({"a": "b"}))), ("map", Some(json!({}))), ("keys", None)] {
             let mut config = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}});
             data.into_iter().for_each(|data| config["data"] = data);
-            let writer = Writer { manager, api_version: "v1", time: "2026-01-01T00:00:00Z", subresource: "", builtin, reset: &reset };
+            let writer = WriteContext { manager, api_version: "v1", time: "2026-01-01T00:00:00Z", subresource: "", builtin, reset: &reset };
             live = Some(apply(maps, live.as_ref(), &config, &writer, false).unwrap());
         }
         let live = live.unwrap();
@@ -141,7 +143,7 @@ fn role_ref_is_atomic() {
     let mut new =
         json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "b"}, "roleRef": role});
     let (api_version, time) = ("rbac.authorization.k8s.io/v1", "2026-01-01T00:00:00Z");
-    let writer = Writer { manager: "m", api_version, time, subresource: "", builtin: true, reset: &reset };
+    let writer = WriteContext { manager: "m", api_version, time, subresource: "", builtin: true, reset: &reset };
     track_update(node("rbac.authorization.k8s.io", "v1", "clusterrolebindings"), None, &mut new, &writer);
     assert_eq!(new["metadata"]["managedFields"][0]["fieldsV1"], json!({"f:roleRef": {}}));
 }
@@ -151,7 +153,8 @@ fn subresource_write_owns_only_its_writable_paths() {
     let pods = node("", "v1", "pods");
     let pod = |spec: Value| json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "labels": {"a": "b"}}, "spec": spec});
     let reset = reset_fields("pods", "", true);
-    let creator = Writer { manager: "m", api_version: "v1", time: "2026-01-01T00:00:00Z", subresource: "", builtin: true, reset: &reset };
+    let creator =
+        WriteContext { manager: "m", api_version: "v1", time: "2026-01-01T00:00:00Z", subresource: "", builtin: true, reset: &reset };
     let mut live = pod(json!({"containers": [{"name": "c", "image": "i"}]}));
     track_update(pods, None, &mut live, &creator);
     let limits = json!({"limits": {"cpu": "1"}});
@@ -168,7 +171,7 @@ fn subresource_write_owns_only_its_writable_paths() {
         ),
     ] {
         let reset = reset_fields("pods", subresource, true);
-        let writer = Writer { manager: "me", subresource, reset: &reset, ..creator };
+        let writer = WriteContext { manager: "me", subresource, reset: &reset, ..creator };
         let new = apply(pods, Some(&live), &pod(spec), &writer, false).unwrap();
         let entries = new["metadata"]["managedFields"].as_array().unwrap();
         let own = entries.iter().find(|entry| entry["manager"] == "me").unwrap();
@@ -184,7 +187,7 @@ fn every_kind_can_be_applied() {
         let config = json!({"apiVersion": resource.api_version(), "kind": resource.kind, "metadata": {"name": "x", "labels": {"a": "b"}}});
         let reset = reset_fields(&resource.plural, "", resource.subresource("status").is_some());
         let api_version = resource.api_version();
-        let writer = Writer {
+        let writer = WriteContext {
             manager: "me",
             api_version: &api_version,
             time: "2026-01-01T00:00:00Z",

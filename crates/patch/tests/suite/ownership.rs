@@ -2,7 +2,7 @@
 
 use crate::apps::{app, applied, at, created, fields, object, status_writer, updated, writer};
 use serde_json::{Value, json};
-use tricorn_patch::{Writer, apply, track_update};
+use tricorn_patch::{WriteContext, apply, track_update};
 use tricorn_schema::Definitions;
 
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
@@ -29,7 +29,7 @@ fn creator_owns_the_fields_in_the_request() {
 fn custom_resources_own_the_spec_field_itself() {
     let mut new = object(json!({"replicas": 1}));
     let time = at(1);
-    let custom = Writer { builtin: false, ..writer("m", &time) };
+    let custom = WriteContext { builtin: false, ..writer("m", &time) };
     let spec = json!({"type": "object", "properties": {"replicas": {"type": "integer"}}});
     let kind = Definitions::from_openapi(&json!({"definitions": {"T": {"type": "object", "properties": {"spec": spec}}}}));
     track_update(kind.node("T").unwrap(), None, &mut new, &custom);
@@ -147,7 +147,7 @@ fn map_that_becomes_atomic_is_owned_as_a_whole() {
     };
     let (before, now) = (schema("granular"), schema("atomic"));
     let time = at(1);
-    let custom = |manager| Writer { builtin: false, ..writer(manager, &time) };
+    let custom = |manager| WriteContext { builtin: false, ..writer(manager, &time) };
     let config = |value: &str| object(json!({"map": {"a": value}}));
     let live = apply(before.node("T").unwrap(), None, &config("1"), &custom("one"), false).unwrap();
     assert_eq!(fields(&live, "one", "Apply"), json!({"f:spec": {"f:map": {"f:a": {}}}}));

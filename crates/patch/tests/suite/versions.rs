@@ -2,8 +2,8 @@
 
 use crate::apps::{at, fields};
 use serde_json::{Value, json};
-use tricorn_patch::{FieldSet, Versioned, Versions, Writer, apply, track_update};
-use tricorn_schema::{Definitions, Node};
+use tricorn_patch::{FieldSet, VersionConverter, VersionedSchema, WriteContext, apply, track_update};
+use tricorn_schema::{Definitions, SchemaNode};
 
 /// A kind that has a single goal in version 1, and a list of them in version 2.
 struct Scalers(Definitions);
@@ -21,8 +21,8 @@ impl Scalers {
             "x/v2": version(json!({"goals": goals, "max": number}))}})))
     }
 
-    fn in_version(&self, api_version: &str) -> Versioned<'_> {
-        Versioned::new(self.0.node(api_version).unwrap(), self)
+    fn in_version(&self, api_version: &str) -> VersionedSchema<'_> {
+        VersionedSchema::new(self.0.node(api_version).unwrap(), self)
     }
 
     /// The object in version 2 after a plain write of it.
@@ -41,8 +41,8 @@ impl Scalers {
     }
 }
 
-impl Versions for Scalers {
-    fn node(&self, api_version: &str) -> Option<Node<'_>> {
+impl VersionConverter for Scalers {
+    fn node(&self, api_version: &str) -> Option<SchemaNode<'_>> {
         self.0.node(api_version)
     }
 
@@ -59,8 +59,8 @@ impl Versions for Scalers {
     }
 }
 
-fn writer<'a>(manager: &'a str, api_version: &'a str, time: &'a str, reset: &'a FieldSet) -> Writer<'a> {
-    Writer { manager, api_version, time, subresource: "", builtin: true, reset }
+fn writer<'a>(manager: &'a str, api_version: &'a str, time: &'a str, reset: &'a FieldSet) -> WriteContext<'a> {
+    WriteContext { manager, api_version, time, subresource: "", builtin: true, reset }
 }
 
 fn scaler(api_version: &str, spec: Value) -> Value {

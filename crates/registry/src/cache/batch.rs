@@ -34,8 +34,7 @@ impl Batch {
 
     /// Returns the events serialized in `format`, a name that the caller defines. The first caller runs `serialize` while the others wait, and
     /// all share the result.
-    // RENAME: serialized
-    pub fn written<E>(&self, format: &Arc<str>, serialize: impl FnOnce() -> Result<Bytes, E>) -> Result<Bytes, E> {
+    pub fn serialized<E>(&self, format: &Arc<str>, serialize: impl FnOnce() -> Result<Bytes, E>) -> Result<Bytes, E> {
         let mut serialized = self.serialized.lock();
         if let Some((_, bytes)) = serialized.iter().find(|(name, _)| name == format) {
             return Ok(bytes.clone());
@@ -61,9 +60,9 @@ mod tests {
     fn each_format_is_serialized_once_and_a_failure_is_retried() {
         let batch = Batch::default();
         let (json, cbor): (Arc<str>, Arc<str>) = ("json".into(), "cbor".into());
-        assert_eq!(batch.written(&json, || Err("no")), Err("no"));
-        let first = batch.written(&json, || Ok::<_, ()>(Bytes::from(vec![1, 2]))).map(|text| text.as_ptr());
-        assert_eq!(batch.written(&json, || Err(())).map(|text| text.as_ptr()), first);
-        assert_eq!(batch.written(&cbor, || Ok::<_, ()>(Bytes::from_static(b"c"))), Ok(Bytes::from_static(b"c")));
+        assert_eq!(batch.serialized(&json, || Err("no")), Err("no"));
+        let first = batch.serialized(&json, || Ok::<_, ()>(Bytes::from(vec![1, 2]))).map(|text| text.as_ptr());
+        assert_eq!(batch.serialized(&json, || Err(())).map(|text| text.as_ptr()), first);
+        assert_eq!(batch.serialized(&cbor, || Ok::<_, ()>(Bytes::from_static(b"c"))), Ok(Bytes::from_static(b"c")));
     }
 }

@@ -1,6 +1,6 @@
 //! The cacher keeps one watch cache up to date. It lists the resource, follows a watch of the store, and relists when the watch fails.
 
-use super::Cache;
+use super::WatchCache;
 use super::decoded_events::DecodedEvents;
 use super::state::MIN_RING_CHANGES;
 use crate::decoder::Decoder;
@@ -37,7 +37,7 @@ const RING_RETENTION: Duration = Duration::from_secs(120);
 const MAX_EVENTS_PER_UPDATE: usize = MIN_RING_CHANGES / 2;
 
 /// Updates `cache` until the registry drops it or the task is aborted.
-pub(crate) async fn run(store: Store, encryption: Encryption, cache: Arc<Cache>) {
+pub(crate) async fn run(store: Store, encryption: Encryption, cache: Arc<WatchCache>) {
     let dropped = async {
         cache.dropped.notified().await;
         tokio::time::sleep(DRAIN_PERIOD).await;
@@ -50,7 +50,7 @@ pub(crate) async fn run(store: Store, encryption: Encryption, cache: Arc<Cache>)
 }
 
 /// Expires old changes. Otherwise every resource that was once busy would keep megabytes of obsolete objects.
-async fn expire_changes(cache: &Cache) {
+async fn expire_changes(cache: &WatchCache) {
     loop {
         let end = cache.state.read().end();
         tokio::time::sleep(RING_RETENTION).await;
@@ -58,7 +58,7 @@ async fn expire_changes(cache: &Cache) {
     }
 }
 
-async fn sync_forever(store: &Store, encryption: &Encryption, cache: &Cache) {
+async fn sync_forever(store: &Store, encryption: &Encryption, cache: &WatchCache) {
     let decoder = Decoder { encryption, resource: &cache.resource };
     let mut warned = false;
     loop {
@@ -80,7 +80,7 @@ async fn sync_forever(store: &Store, encryption: &Encryption, cache: &Cache) {
 }
 
 /// Lists the resource and applies its watch until that fails. If `warned` is set, a successful list logs the recovery and clears it.
-async fn list_and_watch(store: &Store, decoder: Decoder<'_>, cache: &Cache, warned: &mut bool) -> Result<(), Status> {
+async fn list_and_watch(store: &Store, decoder: Decoder<'_>, cache: &WatchCache, warned: &mut bool) -> Result<(), Status> {
     let prefix = Bytes::copy_from_slice(cache.resource.prefix.as_bytes());
     let range_end = Bytes::from(prefix_end(&prefix));
     // The list is linearizable. Authorization and admission read the cache without asking for a revision, and a member that has just restarted
@@ -117,14 +117,14 @@ async fn list_and_watch(store: &Store, decoder: Decoder<'_>, cache: &Cache, warn
             }
         };
         let first = message.ok_or_else(|| Status::internal("the store closed the watch"))?;
-        apply_messages(decoder, cache, &mut decoded_events, iter::once(first).chain(iter::from_fn(|| watcher.at_hand()))).await?;
+        apply_messages(decoder, cache, &mut decoded_events, iter::once(first).chain(iter::from_fn(|| watcher.try_next()))).await?;
     }
 }
 
 /// Applies the next few `messages` as one update of the cache, so that watchers are woken once and get the same batch.
 async fn apply_messages(
     decoder: Decoder<'_>,
-    cache: &Cache,
+    cache: &WatchCache,
     decoded_events: &mut DecodedEvents,
     mut messages: impl Iterator<Item = WatchMessage>,
 ) -> Result<(), Status> {
@@ -178,7 +178,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn old_changes_expire_down_to_the_minimum() {
-        let cache = Cache::new(StoredResource::builtin("", "configmaps", true));
+        let cache = WatchCache::new(StoredResource::builtin("", "configmaps", true));
         let write = |revisions: std::ops::RangeInclusive<i64>| {
             let object = |revision| Arc::new(Object::decode("a".into(), br#"{"metadata":{}}"#, revision).unwrap());
             cache.modify(|state| revisions.for_each(|revision| state.put(object(revision))));
@@ -207,7 +207,7 @@ mod tests {
 
     #[tokio::test]
     async fn batched_messages_keep_their_revisions_and_none_is_lost() {
-        let (cache, encryption) = (Cache::new(StoredResource::builtin("", "configmaps", true)), Encryption::default());
+        let (cache, encryption) = (WatchCache::new(StoredResource::builtin("", "configmaps", true)), Encryption::default());
         let decoder = Decoder { encryption: &encryption, resource: cache.resource() };
         // One object is created and deleted in turn.
         let message = |revision| {

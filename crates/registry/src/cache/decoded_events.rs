@@ -74,14 +74,14 @@ mod tests {
     }
 
     fn is_shared(object: &Object) -> bool {
-        Arc::ptr_eq(&object.glance(), &object.glance())
+        Arc::ptr_eq(&object.parse_uncached(), &object.parse_uncached())
     }
 
     #[tokio::test(start_paused = true)]
     async fn encodings_and_fields_share_one_parse_that_expires() {
         let (mut decoded_events, object, start) = (DecodedEvents::new(), object(1), tokio::time::Instant::now());
         decoded_events.add(&object);
-        let parsed = Arc::downgrade(&object.glance());
+        let parsed = Arc::downgrade(&object.parse_uncached());
         let is_same = |value: &_| std::ptr::eq(value, parsed.as_ptr()).to_string();
         assert_eq!(is_same(&*object.excerpt(&["spec.nodeName"])), "true");
         for encoding in [Encoding::Protobuf, Encoding::Cbor] {

@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used)]
 use super::*;
-use crate::{ListQuery, Predicate, Registry, Step, WriteOptions};
+use crate::{ListQuery, Predicate, Registry, UpdateAction, WriteOptions};
 use serde_json::{Value, json};
 use tricorn_proto::etcdserverpb::RangeRequest;
 use tricorn_store::{MemoryDisk, Store, StoreConfig};
@@ -64,7 +64,7 @@ async fn yaml_is_read_as_people_write_it_and_editors_save_it() {
                 assert_eq!(encryption.configure(&text).await, Ok(()), "{text}");
                 let stored = encryption.encrypt(&secrets, b"key", "{}".into()).unwrap();
                 assert!(stored.starts_with(format!("k8s:enc:aesgcm:v1:{name}:").as_bytes()), "{text}");
-                assert_eq!(encryption.open(&secrets, b"key", &"{}".into()).await.unwrap(), "{}", "{text}");
+                assert_eq!(encryption.decrypt(&secrets, b"key", &"{}".into()).await.unwrap(), "{}", "{text}");
             }
         }
     }
@@ -120,7 +120,7 @@ async fn the_first_matching_rule_applies() {
         let resource = StoredResource::builtin(group, plural, true);
         let stored = encryption.encrypt(&resource, b"key", "{}".into()).unwrap();
         assert!(stored.starts_with(prefix.as_bytes()), "{plural}.{group}: {stored:?}");
-        assert_eq!(encryption.open(&resource, b"key", &stored).await.unwrap(), "{}");
+        assert_eq!(encryption.decrypt(&resource, b"key", &stored).await.unwrap(), "{}");
     }
 }
 
@@ -183,7 +183,7 @@ async fn a_no_op_update_rewrites_an_object_with_the_current_key() {
         server.encryption().configure(&of_secrets(&providers)).await.unwrap();
         for (dry_run, is_written) in [(true, false), (false, true), (false, false)] {
             let options = WriteOptions { dry_run, ..WriteOptions::default() };
-            let kept = server.update(&fixture.secrets, "n", "a", options, |_| async { Ok(Step::Keep) }).await.unwrap();
+            let kept = server.guaranteed_update(&fixture.secrets, "n", "a", options, |_| async { Ok(UpdateAction::Keep) }).await.unwrap();
             assert_eq!((kept.revision() > revision, &kept.value()["data"]), (is_written, &json!("swordfish")), "{prefix}");
             revision = kept.revision();
         }
@@ -205,7 +205,7 @@ async fn an_undecryptable_object_fails_the_list_until_its_key_is_added() {
         let error = behind.list(&fixture.secrets, &ListQuery::default()).await.unwrap_err();
         assert!(error.message().contains("/registry/secrets/n/a: the value is encrypted by \"aesgcm\" with the key \"new\""), "{error}");
         behind.encryption().configure(&of_secrets(&[key("aesgcm", "old"), key("aesgcm", "new")])).await.unwrap();
-        let mut revisions = behind.cache(&fixture.secrets).changes();
+        let mut revisions = behind.cache(&fixture.secrets).subscribe();
         within(revisions.wait_for(|reached| *reached >= fixture.store.revision())).await.unwrap();
         assert_eq!(behind.read(&fixture.secrets, "n", "a").await.unwrap().value()["data"], "swordfish");
     }
@@ -217,12 +217,17 @@ async fn history_is_decrypted_and_expires_when_its_key_is_removed() {
     let fixture = Fixture::start().await;
     let both = [key("aescbc", "new"), key("aescbc", "old")];
     let (before, created) = (fixture.store.revision(), fixture.create(&fixture.server(&both[1..]).await, "a").await);
-    fixture.server(&both).await.update(&fixture.secrets, "n", "a", WriteOptions::default(), |_| async { Ok(Step::Keep) }).await.unwrap();
+    fixture
+        .server(&both)
+        .await
+        .guaranteed_update(&fixture.secrets, "n", "a", WriteOptions::default(), |_| async { Ok(UpdateAction::Keep) })
+        .await
+        .unwrap();
     for (providers, error) in [(&both[..], None), (&both[..1], Some(410))] {
         let late = fixture.server(providers).await;
-        let past = late.list(&fixture.secrets, &ListQuery { version: crate::Version::Exact(created), ..ListQuery::default() }).await;
+        let past = late.list(&fixture.secrets, &ListQuery { version: crate::Freshness::Exact(created), ..ListQuery::default() }).await;
         assert_eq!(past.err().map(|error| error.code()), error);
-        match late.watch(&fixture.secrets, None, crate::Version::Exact(before), Predicate::all()).await {
+        match late.watch(&fixture.secrets, None, crate::Freshness::Exact(before), Predicate::all()).await {
             Ok(mut watch) => assert_eq!((watch.next().await.unwrap().events.len(), error), (2, None)),
             Err(rejection) => assert_eq!(Some(rejection.code()), error),
         }
@@ -235,14 +240,14 @@ async fn removing_a_needed_key_immediately_fails_reads_watches_and_writes() {
     let fixture = Fixture::start().await;
     let server = fixture.server(&[key("aesgcm", "old")]).await;
     fixture.create(&server, "a").await;
-    let (_, _, mut watch) = server.watch_list(&fixture.secrets, Some("n"), crate::Version::Latest, Predicate::all()).await.unwrap();
+    let (_, _, mut watch) = server.watch_list(&fixture.secrets, Some("n"), crate::Freshness::Latest, Predicate::all()).await.unwrap();
     server.encryption().configure(&of_secrets(&[key("aesgcm", "new")])).await.unwrap();
     within(async { while watch.next().await.is_ok() {} }).await;
     let (secrets, options) = (&fixture.secrets, WriteOptions::default());
     for error in [
-        server.get(secrets, "n", "a", crate::Version::Any).await,
+        server.get(secrets, "n", "a", crate::Freshness::Any).await,
         server.create(secrets, "n", "b", json!({}), options).await,
-        server.update(secrets, "n", "a", options, |_| async { Ok(Step::Delete) }).await,
+        server.guaranteed_update(secrets, "n", "a", options, |_| async { Ok(UpdateAction::Delete) }).await,
     ] {
         assert!(error.unwrap_err().message().contains("the key \"old\""));
     }
@@ -254,5 +259,5 @@ async fn a_protobuf_value_from_kube_apiserver_is_not_reported_as_corrupt() {
     let (encryption, secrets) = (Encryption::default(), StoredResource::builtin("", "secrets", true));
     encryption.configure(&of_secrets(&[key("aesgcm", "a")])).await.unwrap();
     let stored = encryption.encrypt(&secrets, b"a", "k8s\0\n".into()).unwrap();
-    assert!(encryption.open(&secrets, b"a", &stored).await.unwrap_err().to_string().contains("--storage-media-type"));
+    assert!(encryption.decrypt(&secrets, b"a", &stored).await.unwrap_err().to_string().contains("--storage-media-type"));
 }

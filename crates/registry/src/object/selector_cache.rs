@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 use std::sync::OnceLock;
-use tricorn_meta::excerpt::part;
+use tricorn_meta::excerpt::raw_value_at;
 
 /// A field's path and its value.
 type Pair = (Box<str>, Box<str>);
@@ -24,7 +24,7 @@ impl SelectorCache {
     /// Returns a label of the object whose JSON is `text`.
     pub fn label(&self, text: &[u8], key: &str) -> Option<&str> {
         let labels = self.labels.get_or_init(|| {
-            let labels = part(text, "metadata.labels").into_iter().flat_map(serde_json::from_str::<Map<String, Value>>).flatten();
+            let labels = raw_value_at(text, "metadata.labels").into_iter().flat_map(serde_json::from_str::<Map<String, Value>>).flatten();
             let length = |take_string: &str| char::from_u32(take_string.len().try_into().ok()?);
             let pack = |key: &str, value: &str| Some(format!("{}{key}{}{value}", length(key)?, length(value)?));
             labels.filter_map(|(key, value)| pack(&key, value.as_str()?)).collect()

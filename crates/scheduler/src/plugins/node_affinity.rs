@@ -1,6 +1,6 @@
 //! Applies `nodeSelector` and node affinity.
 
-use tricorn_client::scheduling::{matches_demands, matches_term};
+use tricorn_client::scheduling::{matches_node_affinity, matches_term};
 
 use crate::cache::{Cache, NodeInfo, PodInfo};
 use crate::framework::{ClusterEvent, Plugin, PreFilterResult, Rejection, Scorer, filter_with, normalize};
@@ -20,7 +20,7 @@ impl Plugin for NodeAffinity {
 
     fn pre_filter<'a>(&self, pod: &'a PodInfo, _: &'a Cache) -> PreFilterResult<'a> {
         filter_with(|info| {
-            matches_demands(&pod.pod, &info.node)
+            matches_node_affinity(&pod.pod, &info.node)
                 .ok_or_else(|| Rejection::unresolvable("node(s) didn't match Pod's node affinity/selector"))
         })
     }

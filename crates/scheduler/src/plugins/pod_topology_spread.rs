@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use kube::ResourceExt;
 use kube::core::{Expression, Selector, SelectorExt};
 use tricorn_client::Key;
-use tricorn_client::scheduling::{matches_demands, selector_taking, untolerated};
+use tricorn_client::scheduling::{find_untolerated_taint, matches_node_affinity, matching_service_selector};
 
 use crate::cache::{Cache, NodeInfo, PodInfo, SpreadConstraint, parse_selector};
 use crate::framework::{ClusterEvent, Filter, MAX_SCORE, Plugin, PreFilterResult, Rejection, Scorer};
@@ -72,8 +72,8 @@ fn domain<'a>(constraint: &SpreadConstraint, node: &'a NodeInfo) -> Option<&'a s
 
 /// Whether the constraint's node inclusion policies let the node's pods count.
 fn includes_node(constraint: &SpreadConstraint, pod: &PodInfo, node: &NodeInfo) -> bool {
-    (!constraint.honors_affinity || matches_demands(&pod.pod, &node.node))
-        && (!constraint.honors_taints || untolerated(&node.node, &pod.pod, &["NoSchedule", "NoExecute"]).is_none())
+    (!constraint.honors_affinity || matches_node_affinity(&pod.pod, &node.node))
+        && (!constraint.honors_taints || find_untolerated_taint(&node.node, &pod.pod, &["NoSchedule", "NoExecute"]).is_none())
 }
 
 /// Whether a constraint of `pod` counts `other`.
@@ -156,7 +156,7 @@ impl<'a> Filter<'a> for SpreadCounts<'a> {
 
 /// Constraints that spread the pods of the same Services and the same controller. There are none if the pod has neither.
 fn default_constraints(pod: &PodInfo, cache: &Cache) -> Vec<SpreadConstraint> {
-    let services = cache.services.in_namespace(&pod.key.namespace).filter_map(|service| selector_taking(service, &pod.pod));
+    let services = cache.services.in_namespace(&pod.key.namespace).filter_map(|service| matching_service_selector(service, &pod.pod));
     let selectors = services.map(|labels| labels.clone().into_iter().collect::<Selector>()).chain(controller_selector(pod, cache));
     let expressions: Vec<Expression> = selectors.flatten().collect();
     if expressions.is_empty() {

@@ -1,6 +1,6 @@
 //! Rejects nodes with taints that the pod does not tolerate, and prefers nodes with fewer `PreferNoSchedule` taints.
 
-use tricorn_client::scheduling::{tolerates, untolerated};
+use tricorn_client::scheduling::{find_untolerated_taint, tolerates};
 
 use crate::cache::{Cache, NodeInfo, PodInfo};
 use crate::framework::{ClusterEvent, Plugin, PreFilterResult, Rejection, Scorer, filter_with, normalize_reversed};
@@ -20,7 +20,7 @@ impl Plugin for TaintToleration {
 
     fn pre_filter<'a>(&self, pod: &'a PodInfo, _: &'a Cache) -> PreFilterResult<'a> {
         filter_with(|info| {
-            let Some(taint) = untolerated(&info.node, &pod.pod, &["NoSchedule", "NoExecute"]) else { return Ok(()) };
+            let Some(taint) = find_untolerated_taint(&info.node, &pod.pod, &["NoSchedule", "NoExecute"]) else { return Ok(()) };
             let value = taint.value.as_deref().unwrap_or("");
             Err(Rejection::unresolvable(format!("node(s) had untolerated taint {{{}: {value}}}", taint.key)))
         })

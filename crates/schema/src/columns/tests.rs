@@ -388,8 +388,8 @@ fn columns_are_those_of_upstream() {
 fn flow_schemas_are_sorted_by_precedence() {
     let schema = |name: &str, precedence: u32| json!({"metadata": {"name": name}, "spec": {"matchingPrecedence": precedence}});
     let (a, b, c) = (schema("a", 900), schema("b", 1), schema("c", 1));
-    assert_eq!(in_order("flowcontrol.apiserver.k8s.io", "FlowSchema", &[&a, &c, &b]), [&b, &c, &a]);
-    assert_eq!(in_order("", "ConfigMap", &[&a, &c, &b]), [&a, &c, &b]);
+    assert_eq!(sort_for_display("flowcontrol.apiserver.k8s.io", "FlowSchema", &[&a, &c, &b]), [&b, &c, &a]);
+    assert_eq!(sort_for_display("", "ConfigMap", &[&a, &c, &b]), [&a, &c, &b]);
 }
 
 /// kubectl treats the first column with this format as the name, and prefixes the kind when it prints several kinds.

@@ -23,8 +23,7 @@ pub fn has_defaults(schema: &Value) -> bool {
 const MAX_DEFAULT_BYTES: usize = 3 << 20;
 
 /// Applies the schema's defaults. Stops and returns false if they exceed the size limit.
-// RENAME: apply_defaults
-pub fn default(schema: &Value, value: &mut Value) -> bool {
+pub fn apply_defaults(schema: &Value, value: &mut Value) -> bool {
     fill(schema, value, &mut { MAX_DEFAULT_BYTES }).is_some()
 }
 
@@ -105,10 +104,10 @@ mod tests {
         let schema = json!({"properties": {"spec": {"default": {}, "properties": {"n": {"default": 1}, "l": {"items": {"properties": {"x": {"default": "y"}}}}}}}});
         let mut value = json!({});
         assert!(has_defaults(&schema) && !is_defaulted(&schema, &value));
-        default(&schema, &mut value);
+        apply_defaults(&schema, &mut value);
         assert_eq!(value, json!({"spec": {"n": 1}}));
         let mut value = json!({"spec": {"n": 2, "l": [{}]}});
-        default(&schema, &mut value);
+        apply_defaults(&schema, &mut value);
         assert_eq!(value, json!({"spec": {"n": 2, "l": [{"x": "y"}]}}));
     }
 
@@ -120,7 +119,7 @@ mod tests {
         }});
         let mut value = json!({"a": null, "b": null, "c": null, "m": {"x": null, "y": 1}, "l": [null, 1]});
         assert!(!is_defaulted(&schema, &value));
-        default(&schema, &mut value);
+        apply_defaults(&schema, &mut value);
         assert_eq!(value, json!({"a": 1, "b": null, "c": null, "m": {"x": 2, "y": 1}, "l": [3, 1]}));
         assert!(is_defaulted(&schema, &value));
         assert!(!is_defaulted(&schema, &json!({"a": 1, "b": 1, "l": [null]})));
@@ -147,7 +146,7 @@ mod tests {
     fn nested_defaults_are_bounded() {
         let level = |below: Value, _| json!({"properties": {"a": {"default": vec![json!({}); 10], "items": below}, "b": {"default": "x".repeat(1000)}}});
         for (levels, ends) in [(3, true), (12, false)] {
-            assert_eq!(default(&(0..levels).fold(json!({}), level), &mut json!({})), ends, "{levels}");
+            assert_eq!(apply_defaults(&(0..levels).fold(json!({}), level), &mut json!({})), ends, "{levels}");
         }
     }
 }

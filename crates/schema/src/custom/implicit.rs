@@ -16,8 +16,7 @@ pub(crate) fn visit_schemas(schema: &mut Value, change: &impl Fn(&mut Value)) {
 }
 
 /// Adds `apiVersion`, `kind` and the given `metadata` schema to the root and to each embedded resource.
-// RENAME: add_type_and_object_meta
-pub fn with_own_fields(schema: &mut Value, metadata: &Value) {
+pub fn add_type_and_object_meta(schema: &mut Value, metadata: &Value) {
     let write = |schema: &mut Value| {
         for (field, of) in [("apiVersion", json!({"type": "string"})), ("kind", json!({"type": "string"})), ("metadata", metadata.clone())]
         {
@@ -33,8 +32,7 @@ pub fn with_own_fields(schema: &mut Value, metadata: &Value) {
 }
 
 /// Sets `additionalProperties: false` on objects that declare no fields, because custom resources prune undeclared fields.
-// RENAME: close_objects
-pub fn closed(mut schema: Value) -> Value {
+pub fn close_objects(mut schema: Value) -> Value {
     visit_schemas(&mut schema, &|schema: &mut Value| {
         let open = schema["x-kubernetes-preserve-unknown-fields"] == true
             || schema.get("properties").is_some()
@@ -63,8 +61,8 @@ mod tests {
             "whole": {"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true},
         }});
         let metadata = json!({"type": "object", "properties": {"name": {"type": "string"}}});
-        with_own_fields(&mut schema, &metadata);
-        let definitions = Definitions::from_schema("K", &closed(schema));
+        add_type_and_object_meta(&mut schema, &metadata);
+        let definitions = Definitions::from_schema("K", &close_objects(schema));
         let Some(node) = definitions.node("K") else { panic!("K") };
         let inner = json!({"apiVersion": "v1", "kind": "K", "metadata": {"name": "n", "x": 1}, "spec": {"a": "b", "x": 1}, "x": 1});
         let mut value = json!({

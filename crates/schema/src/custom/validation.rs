@@ -6,12 +6,11 @@ use tricorn_meta::{FieldError, FieldPath};
 use super::{embedded, formats, lists, regex_cache};
 
 /// Validates values against one schema.
-// RENAME: SchemaValidator
-pub struct Rules<'a> {
+pub struct SchemaValidator<'a> {
     schema: &'a Value,
 }
 
-impl<'a> Rules<'a> {
+impl<'a> SchemaValidator<'a> {
     /// Creates a validator for `schema`.
     pub fn new(schema: &'a Value) -> Self {
         Self { schema }

@@ -130,7 +130,7 @@ fn segments(path: &'static str) -> Vec<PathSegment> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::{Node, catalog};
+    use crate::{SchemaNode, catalog};
 
     #[test]
     fn table_parses_and_referenced_sections_exist() {
@@ -144,23 +144,23 @@ mod tests {
         assert!(parse("nonsense").is_err());
     }
 
-    fn assert_paths_exist(node: Node<'_>, section: &str, rules: &HashMap<&'static str, Vec<Rule>>) {
+    fn assert_paths_exist(node: SchemaNode<'_>, section: &str, rules: &HashMap<&'static str, Vec<Rule>>) {
         for rule in rules.get(section).unwrap() {
             let mut at = Some(node);
             for segment in &rule.path {
                 at = match segment {
                     PathSegment::Key(key, _) => at.and_then(|n| n.field(key)),
-                    PathSegment::Items => at.and_then(Node::items),
-                    PathSegment::Values => at.and_then(Node::additional),
+                    PathSegment::Items => at.and_then(SchemaNode::items),
+                    PathSegment::Values => at.and_then(SchemaNode::additional_properties),
                 };
             }
             let at = at.unwrap_or_else(|| panic!("{section}: no such parent: {:?}", rule.path));
             match &rule.action {
                 Action::Set(key, value) | Action::SetIfZero(key, value) => {
                     let field = at.field(key).unwrap_or_else(|| panic!("{section}: no such field: {:?} {key}", rule.path));
-                    let is_never_missing = field.written() == crate::Written::Always;
+                    let is_never_missing = field.presence() == crate::Presence::Always;
                     assert_eq!(matches!(rule.action, Action::SetIfZero(..)), is_never_missing, "{section}: {key}: = or ~");
-                    let wrong = crate::mismatch(field, value);
+                    let wrong = crate::find_type_mismatch(field, value);
                     assert!(wrong.is_none(), "{section}: {key}: {wrong:?}");
                 }
                 Action::ApplySection(target_section) => assert_paths_exist(at, target_section, rules),

@@ -8,7 +8,7 @@ fn deployment_defaults() {
         "metadata": {"name": "web"}, "spec": {"selector": {"matchLabels": {"a": "b"}}, "template": {"metadata": {"labels": {"a": "b"}},
         "spec": {"serviceAccountName": "sa", "containers": [{"name": "c", "image": "registry:5000/web", "ports": [{"containerPort": 80}],
             "readinessProbe": {"httpGet": {"port": 80}}}], "volumes": [{"name": "v"}, {"name": "s", "secret": {"secretName": "x"}}]}}}});
-    default("apps", "Deployment", &mut web);
+    apply_defaults("apps", "Deployment", &mut web);
     assert_eq!(
         web["spec"],
         json!({"selector": {"matchLabels": {"a": "b"}}, "replicas": 1, "revisionHistoryLimit": 10, "progressDeadlineSeconds": 600,
@@ -35,7 +35,7 @@ fn a_stateful_set_keeps_the_strategy_that_it_names() {
         (json!({"type": "OnDelete"}), json!({"type": "OnDelete"})),
     ] {
         let mut set = json!({"spec": {"updateStrategy": given}});
-        default("apps", "StatefulSet", &mut set);
+        apply_defaults("apps", "StatefulSet", &mut set);
         assert_eq!(set["spec"]["updateStrategy"], expected, "{given}");
     }
 }
@@ -43,7 +43,7 @@ fn a_stateful_set_keeps_the_strategy_that_it_names() {
 #[test]
 fn a_pods_requests_follow_its_limits() {
     let mut pod = json!({"spec": {"containers": [{"name": "c", "image": "a:1", "resources": {"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m"}}}]}});
-    default("", "Pod", &mut pod);
+    apply_defaults("", "Pod", &mut pod);
     assert_eq!(pod["spec"]["containers"][0]["resources"]["requests"], json!({"cpu": "500m", "memory": "1Gi"}));
     assert_eq!(pod["spec"]["containers"][0]["imagePullPolicy"], "IfNotPresent");
     assert_eq!(pod["spec"]["enableServiceLinks"], true);
@@ -53,7 +53,7 @@ fn a_pods_requests_follow_its_limits() {
 fn resource_quantities_round_up_to_milli() {
     for (asked, expected) in [("333300u", "334m"), ("1n", "1m"), ("250m", "250m"), ("1Gi", "1Gi"), ("7Ei", "7Ei")] {
         let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": {"containers": [{"resources": {"requests": {"cpu": asked}}}]}});
-        default("", "Pod", &mut pod);
+        apply_defaults("", "Pod", &mut pod);
         assert_eq!(pod["spec"]["containers"][0]["resources"]["requests"]["cpu"], expected, "{asked}");
     }
 }
@@ -65,7 +65,7 @@ fn zero_values_are_defaulted() {
         json!({"name": "c", "image": "a:1", "imagePullPolicy": "", "livenessProbe": probe, "ports": [{"containerPort": 8, "hostPort": 0}]});
     let spec = json!({"hostNetwork": true, "restartPolicy": "", "terminationGracePeriodSeconds": -5, "containers": [container]});
     let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": spec});
-    default("", "Pod", &mut pod);
+    apply_defaults("", "Pod", &mut pod);
     let expected =
         json!({"tcpSocket": {"port": 1}, "timeoutSeconds": 1, "periodSeconds": 10, "successThreshold": 1, "failureThreshold": 2});
     let container = &pod["spec"]["containers"][0];
@@ -74,7 +74,7 @@ fn zero_values_are_defaulted() {
     assert_eq!(container["ports"][0]["hostPort"], 8);
     // These defaults apply to pods, not to templates.
     let mut set = json!({"spec": {"template": {"spec": spec}}});
-    default("apps", "ReplicaSet", &mut set);
+    apply_defaults("apps", "ReplicaSet", &mut set);
     assert_eq!(set["spec"]["template"]["spec"]["containers"][0]["ports"][0]["hostPort"], 0);
     assert_eq!(set["spec"]["template"]["spec"]["terminationGracePeriodSeconds"], -5);
 }
@@ -93,7 +93,7 @@ fn pod_level_resources_are_completed() {
     ] {
         let container = |name: &str| json!({"name": name, "image": "a:1", "resources": asks});
         let mut pod = json!({"spec": {"resources": given, "overhead": {"cpu": "1"}, "containers": [container("a"), container("b")]}});
-        default("", "Pod", &mut pod);
+        apply_defaults("", "Pod", &mut pod);
         assert_eq!(pod["spec"]["resources"], expected);
     }
 }
@@ -101,7 +101,7 @@ fn pod_level_resources_are_completed() {
 #[test]
 fn services_depend_on_their_type() {
     let mut service = json!({"spec": {"type": "NodePort", "ports": [{"port": 80}], "sessionAffinity": "ClientIP"}});
-    default("", "Service", &mut service);
+    apply_defaults("", "Service", &mut service);
     assert_eq!(
         service["spec"],
         json!({"type": "NodePort", "ports": [{"port": 80, "targetPort": 80, "protocol": "TCP"}], "sessionAffinity": "ClientIP",
@@ -117,7 +117,7 @@ fn job_completions_and_parallelism_default_to_one() {
         (json!({"completions": 2}), json!(2), json!(1)),
     ] {
         let mut job = json!({"metadata": {}, "spec": given});
-        default("batch", "Job", &mut job);
+        apply_defaults("batch", "Job", &mut job);
         assert_eq!((&job["spec"]["completions"], &job["spec"]["parallelism"]), (&completions, &parallelism));
     }
 }
@@ -145,9 +145,9 @@ proptest! {
             "CronJob" => json!({"metadata": {}, "spec": {"jobTemplate": {"spec": {"template": template}}}}),
             _ => json!({"metadata": {}, "spec": {"template": template}}),
         };
-        default(shape.0, shape.1, &mut object);
+        apply_defaults(shape.0, shape.1, &mut object);
         let once = object.clone();
-        default(shape.0, shape.1, &mut object);
+        apply_defaults(shape.0, shape.1, &mut object);
         prop_assert_eq!(object, once);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use tricorn_meta::field::beginning;
+use tricorn_meta::field::truncate_to_bytes;
 use tricorn_meta::{FieldError, names};
 
 use super::webhook;
@@ -170,7 +170,7 @@ fn validate_validations(object: &Field<'_>, spec: &Field<'_>, errors: &mut Error
     let mut seen = HashSet::new();
     for annotation in annotations.items() {
         let (key, expression) = (annotation.get("key"), annotation.get("valueExpression"));
-        let whole = format!("{}/{}", beginning(object.at("metadata.name").text(), names::MAX_DNS_SUBDOMAIN_BYTES + 1), key.text());
+        let whole = format!("{}/{}", truncate_to_bytes(object.at("metadata.name").text(), names::MAX_DNS_SUBDOMAIN_BYTES + 1), key.text());
         names::qualified_name(&whole).into_iter().for_each(|problem| errors.push(FieldError::invalid(&key.path, whole.as_str(), problem)));
         key.check_unique(&mut seen, errors);
         if expression.text().trim().is_empty() {

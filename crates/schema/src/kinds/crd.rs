@@ -53,8 +53,7 @@ fn report_joined(object: &Field<'_>, problems: Vec<String>, prefix: &str, errors
 }
 
 /// Whether a group belongs to Kubernetes, so that its CRDs need the API approval annotation.
-// RENAME: is_protected_group
-pub fn is_guarded(group: &str) -> bool {
+pub fn is_protected_group(group: &str) -> bool {
     ["k8s.io", "kubernetes.io"].iter().any(|own| group == *own || group.ends_with(&format!(".{own}")))
 }
 
@@ -62,7 +61,7 @@ pub fn is_guarded(group: &str) -> bool {
 fn validate_api_approval(object: &Field<'_>, errors: &mut ErrorList) {
     const ANNOTATION: &str = "api-approved.kubernetes.io";
     const SEE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
-    if !is_guarded(object.at("spec.group").text()) {
+    if !is_protected_group(object.at("spec.group").text()) {
         return;
     }
     let annotations = object.at("metadata.annotations");

@@ -23,13 +23,11 @@ const EXPRESSION_MAX_BYTES: usize = 10 * 1024;
 const PARAMETERS_MAX_BYTES: usize = 10 * 1024;
 
 /// The namespace label that, if `true`, allows claims with admin access to devices that others are using.
-// RENAME: ADMIN_ACCESS_LABEL
-pub const ADMIN_ACCESS: &str = "resource.kubernetes.io/admin-access";
+pub const ADMIN_ACCESS_LABEL: &str = "resource.kubernetes.io/admin-access";
 
 /// The error for this write if its namespace lacks the admin access label. Admin access that was already requested or allocated needs no
 /// label.
-// RENAME: admin_access_error
-pub fn admin_access(group: &str, kind: &str, new: &Value, old: Option<&Value>) -> Option<FieldError> {
+pub fn admin_access_error(group: &str, kind: &str, new: &Value, old: Option<&Value>) -> Option<FieldError> {
     let first = |object, path, flag| Field::root(object).at(path).items().position(|one| one.at(flag).flag());
     let (requests, results) = ("spec.devices.requests", "status.allocation.devices.results");
     // Upstream reports a template's requests under the path of a claim's.
@@ -41,7 +39,7 @@ pub fn admin_access(group: &str, kind: &str, new: &Value, old: Option<&Value>) -
         }
         _ => return None,
     };
-    let why = format!("admin access to devices requires the `{ADMIN_ACCESS}: true` label on the containing namespace");
+    let why = format!("admin access to devices requires the `{ADMIN_ACCESS_LABEL}: true` label on the containing namespace");
     Some(FieldError::forbidden(&FieldPath::new(list).index(index).child("adminAccess"), why))
 }
 

@@ -66,13 +66,13 @@ fn remove_all(value: &mut Value, path: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Node, catalog};
+    use crate::{SchemaNode, catalog};
     use serde_json::json;
 
-    fn path_exists(root: Option<Node<'_>>, path: &str) -> bool {
+    fn path_exists(root: Option<SchemaNode<'_>>, path: &str) -> bool {
         let step = |node, field| {
-            let node = Node::items(node).unwrap_or(node);
-            if field == "*" { node.additional() } else { node.field(field) }
+            let node = SchemaNode::items(node).unwrap_or(node);
+            if field == "*" { node.additional_properties() } else { node.field(field) }
         };
         root.and_then(|root| path.split('.').try_fold(root, step)).is_some()
     }

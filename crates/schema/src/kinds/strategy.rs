@@ -121,8 +121,7 @@ pub fn prepare_for_update(group: &str, kind: &str, new: &mut Value, old: &Value,
 }
 
 /// Sets timestamps that the client omitted, such as those of conditions and taints. On create, `old` is null.
-// RENAME: set_timestamps
-pub fn date(group: &str, kind: &str, new: &mut Value, old: &Value, subresource: &str, now: Timestamp) {
+pub fn set_timestamps(group: &str, kind: &str, new: &mut Value, old: &Value, subresource: &str, now: Timestamp) {
     match (group, kind, subresource) {
         ("certificates.k8s.io", "CertificateSigningRequest", "status" | "approval") => certificates::set_condition_times(new, old, now),
         ("", "PersistentVolume", "" | "status") => volume::persistent::set_phase_transition_time(new, old, now),
@@ -154,8 +153,7 @@ fn keep_system_metadata(new: &mut Value, old: &Value) {
 
 /// Sets the generation to that of `old`, plus one if the desired state changed or deletion began. `is_main_resource` is false for a write
 /// to a subresource.
-// RENAME: update_generation
-pub fn count_generation(group: &str, kind: &str, new: &mut Value, old: &Value, is_main_resource: bool) {
+pub fn update_generation(group: &str, kind: &str, new: &mut Value, old: &Value, is_main_resource: bool) {
     let differ = |path: &str| !semantic_eq(get(new, path).unwrap_or(&Value::Null), get(old, path).unwrap_or(&Value::Null));
     // A CSIDriver has no generation until its spec first changes.
     if !(has_generation(group, kind) || ((group, kind) == ("storage.k8s.io", "CSIDriver") && differ("spec"))) {

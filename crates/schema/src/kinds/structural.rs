@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use crate::custom::regex_cache;
-use crate::custom::{self, Rules, is_pruned};
+use crate::custom::{self, SchemaValidator, is_pruned};
 use crate::validation::{ErrorList, Field};
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
@@ -67,10 +67,10 @@ fn validate_default(schema: &Field<'_>, errors: &mut ErrorList) {
     }
     // Apply nested defaults first, as happens in objects.
     let mut value = default.value.clone();
-    if !custom::default(schema.value, &mut value) {
+    if !custom::apply_defaults(schema.value, &mut value) {
         return default.forbidden("must not exceed the maximum object size once nested defaults are applied", errors);
     }
-    Rules::new(schema.value).check_value(&value, &default.path, errors);
+    SchemaValidator::new(schema.value).check_value(&value, &default.path, errors);
 }
 
 /// Validates the defaults of a schema and its children.

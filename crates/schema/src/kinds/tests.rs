@@ -52,7 +52,7 @@ impl Fixture {
 
     fn prepared(&self, patch: &Value) -> Value {
         let mut object = merged(self.good.clone(), patch);
-        crate::defaults::default(self.group, self.kind, &mut object);
+        crate::defaults::apply_defaults(self.group, self.kind, &mut object);
         prepare_for_create(self.group, self.kind, &mut object);
         object
     }
@@ -65,7 +65,7 @@ impl Fixture {
     /// The errors for an update from one patched object to another.
     fn update_errors(&self, from: &Value, to: &Value, subresource: Option<&str>) -> Vec<String> {
         let (old, mut new) = (self.prepared(from), merged(self.prepared(from), to));
-        crate::defaults::default(self.group, self.kind, &mut new);
+        crate::defaults::apply_defaults(self.group, self.kind, &mut new);
         prepare_for_update(self.group, self.kind, &mut new, &old, subresource);
         texts(&validate_update(self.group, self.kind, &new, &old, subresource))
     }
@@ -97,7 +97,7 @@ impl Fixture {
 
 fn pod(spec: Value) -> Value {
     let mut pod = json!({"metadata": {"name": "p", "namespace": "default"}, "spec": spec});
-    crate::defaults::default("", "Pod", &mut pod);
+    crate::defaults::apply_defaults("", "Pod", &mut pod);
     prepare_for_create("", "Pod", &mut pod);
     pod
 }
@@ -107,7 +107,7 @@ fn deployment(change: impl FnOnce(&mut Value)) -> Value {
         "metadata": {"name": "web", "namespace": "default"}, "spec": {"selector": {"matchLabels": {"app": "web"}},
         "template": {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": "web:1"}]}}}});
     change(&mut web);
-    crate::defaults::default("apps", "Deployment", &mut web);
+    crate::defaults::apply_defaults("apps", "Deployment", &mut web);
     web
 }
 
@@ -207,7 +207,7 @@ fn existing_errors_do_not_block_updates() {
     old["spec"]["containers"][0]["livenessProbe"]["timeoutSeconds"] = json!(0);
     let errors_for = |change: Value| {
         let mut new = merged(old.clone(), &change);
-        crate::defaults::default("", "Pod", &mut new);
+        crate::defaults::apply_defaults("", "Pod", &mut new);
         prepare_for_update("", "Pod", &mut new, &old, None);
         texts(&validate_update("", "Pod", &new, &old, None))
     };
@@ -258,10 +258,10 @@ fn generation_counts_spec_changes() {
     new["metadata"]["labels"] = json!({"a": "b"});
     new["status"] = json!({"replicas": 9});
     prepare_for_update("apps", "Deployment", &mut new, &old, None);
-    count_generation("apps", "Deployment", &mut new, &old, true);
+    update_generation("apps", "Deployment", &mut new, &old, true);
     assert_eq!((&new["metadata"]["generation"], &new["status"]), (&json!(1), &json!({})));
     new["spec"]["replicas"] = json!(5);
-    count_generation("apps", "Deployment", &mut new, &old, true);
+    update_generation("apps", "Deployment", &mut new, &old, true);
     assert_eq!(new["metadata"]["generation"], json!(2));
 }
 
@@ -271,7 +271,7 @@ fn some_metadata_changes_increment_the_generation() {
         let of = Fixture::new(group, kind, true, json!({"spec": {}, "addressType": "IPv4"}));
         let old = of.prepared(&json!({}));
         let mut new = merged(old.clone(), &change);
-        count_generation(group, kind, &mut new, &old, part.is_none());
+        update_generation(group, kind, &mut new, &old, part.is_none());
         new["metadata"]["generation"].as_i64().unwrap()
     };
     let annotation = |key: &str| json!({"metadata": {"annotations": {key: "x"}}});
@@ -335,7 +335,7 @@ fn string_data_is_merged_into_data() {
 #[test]
 fn jobs_select_their_own_pods() {
     let mut job = json!({"metadata": {"name": "j", "namespace": "d", "uid": "u"}, "spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "a"}]}}}});
-    crate::defaults::default("batch", "Job", &mut job);
+    crate::defaults::apply_defaults("batch", "Job", &mut job);
     prepare_for_create("batch", "Job", &mut job);
     assert_eq!(job["spec"]["selector"], json!({"matchLabels": {"batch.kubernetes.io/controller-uid": "u"}}));
     assert_eq!(texts(&validate_create("batch", "Job", true, &job)), Vec::<String>::new());
@@ -365,7 +365,7 @@ fn cron_schedules_are_validated() {
         ("* * mon * *", "failed to parse int from mon: strconv.Atoi: parsing \"mon\": invalid syntax"),
     ] {
         let mut cron = json!({"metadata": {"name": "c", "namespace": "d"}, "spec": {"schedule": schedule, "jobTemplate": {"spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "a"}]}}}}}});
-        crate::defaults::default("batch", "CronJob", &mut cron);
+        crate::defaults::apply_defaults("batch", "CronJob", &mut cron);
         let found = texts(&validate_create("batch", "CronJob", true, &cron));
         let expected: Vec<String> = Some(problem)
             .filter(|w| !w.is_empty())
@@ -379,11 +379,11 @@ fn cron_schedules_are_validated() {
 #[test]
 fn cluster_ip_is_kept_and_immutable() {
     let mut old = json!({"metadata": {"name": "s", "namespace": "d"}, "spec": {"ports": [{"port": 80}], "clusterIP": "10.0.0.1", "clusterIPs": ["10.0.0.1"]}});
-    crate::defaults::default("", "Service", &mut old);
+    crate::defaults::apply_defaults("", "Service", &mut old);
     prepare_for_create("", "Service", &mut old);
     assert_eq!(texts(&validate_create("", "Service", true, &old)), Vec::<String>::new());
     let mut new = json!({"metadata": {"name": "s", "namespace": "d"}, "spec": {"ports": [{"port": 81}]}});
-    crate::defaults::default("", "Service", &mut new);
+    crate::defaults::apply_defaults("", "Service", &mut new);
     prepare_for_update("", "Service", &mut new, &old, None);
     assert_eq!(new["spec"]["clusterIP"], "10.0.0.1");
     new["spec"]["clusterIP"] = json!("10.0.0.2");

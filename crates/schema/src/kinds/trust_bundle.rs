@@ -1,7 +1,7 @@
 //! Validation of ClusterTrustBundles, which hold the trust anchors of a signer (KEP-3257).
 
 use tricorn_meta::names;
-use tricorn_pki::bundle_complaints;
+use tricorn_pki::bundle_errors;
 
 use super::certificates::validate_signer_name;
 use crate::validation::{ErrorList, Field, metadata};
@@ -18,7 +18,7 @@ pub(super) fn validate(object: &Field<'_>, errors: &mut ErrorList) {
     if bundle.text().len() > BUNDLE_MAX_BYTES {
         return bundle.check_max_bytes(BUNDLE_MAX_BYTES, errors);
     }
-    bundle_complaints(bundle.text()).into_iter().for_each(|problem| bundle.invalid_with_value("<value omitted>", problem, errors));
+    bundle_errors(bundle.text()).into_iter().for_each(|problem| bundle.invalid_with_value("<value omitted>", problem, errors));
 }
 
 /// Validates a bundle's name. It must start with the signer's name, so that other signers cannot take it.

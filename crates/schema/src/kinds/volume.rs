@@ -8,7 +8,7 @@ pub(super) mod persistent;
 use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
-use tricorn_meta::field::beginning;
+use tricorn_meta::field::truncate_to_bytes;
 use tricorn_meta::{FieldError, names};
 
 use crate::validation::{ErrorList, Field};
@@ -16,7 +16,7 @@ use crate::validation::{ErrorList, Field};
 /// Validates a pod's volumes, and returns the valid ones by name. `pod` is the Pod's name, or `None` for a template.
 pub(super) fn validate_volumes<'a>(list: &Field<'a>, pod: Option<&str>, errors: &mut ErrorList) -> HashMap<&'a str, Field<'a>> {
     // The name is copied for each volume, so truncate it. Claim names made from the truncated name are still too long.
-    let pod = pod.map(|name| beginning(name, names::MAX_DNS_SUBDOMAIN_BYTES));
+    let pod = pod.map(|name| truncate_to_bytes(name, names::MAX_DNS_SUBDOMAIN_BYTES));
     let ephemeral = list.items().filter(|volume| volume.get("ephemeral").is_set());
     let made = |volume: Field<'_>| Some(format!("{}-{}", pod.filter(|name| !name.is_empty())?, volume.get("name").text()));
     let made: HashSet<String> = ephemeral.filter_map(made).collect();

@@ -24,8 +24,7 @@ use crate::validation::{Field, semantic_eq};
 type Warnings = Vec<String>;
 
 /// Warnings for a custom resource: one for each newly added finalizer without a domain, which built-in kinds would reject.
-// RENAME: custom_resource_warnings
-pub fn custom_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
+pub fn custom_resource_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     fn unqualified(object: &Value) -> impl Iterator<Item = &str> {
         list(object, "metadata.finalizers").iter().filter_map(Value::as_str).filter(|name| is_unqualified(name))
     }
@@ -51,7 +50,7 @@ pub fn warnings(group: &str, kind: &str, new: &Value, old: Option<&Value>) -> Ve
         ("", "ServiceAccount") => warn_deprecated_annotations(&object, SERVICE_ACCOUNT_ANNOTATIONS, &mut warnings),
         ("", "Secret") if object.get("type").text() == "kubernetes.io/tls" => {
             let read = |key: &str| STANDARD.decode(object.get("data").get(key).text()).unwrap_or_default();
-            warnings.extend(tricorn_pki::pair_complaint(&read("tls.crt"), &read("tls.key")));
+            warnings.extend(tricorn_pki::key_pair_error(&read("tls.crt"), &read("tls.key")));
         }
         ("", "Node") => warn_node(&object.get("spec"), &mut warnings),
         ("", "PersistentVolume") => volumes::warn_persistent(&object, &mut warnings),
@@ -108,8 +107,7 @@ pub fn warnings(group: &str, kind: &str, new: &Value, old: Option<&Value>) -> Ve
 }
 
 /// Warnings for a new object that must be computed before preparation, which copies legacy annotations to fields.
-// RENAME: warnings_before_prepare
-pub fn early_warnings(group: &str, kind: &str, new: &Value) -> Vec<String> {
+pub fn warnings_before_prepare(group: &str, kind: &str, new: &Value) -> Vec<String> {
     let mut warnings = Warnings::new();
     if (group, kind) == ("", "Pod") {
         legacy_app_armor_annotations(new)

@@ -17,13 +17,13 @@ fn the_graph_is_walked_through_references() {
     let definitions = definitions();
     let Some(t) = definitions.node("T") else { panic!("T") };
     let items = t.field("again").and_then(|t| t.field("items"));
-    assert_eq!(items.map(Node::list_type), Some(ListType::Map(&["name".to_owned()])));
-    assert_eq!(items.and_then(Node::patch_merge_key), Some("name"));
-    let item = items.and_then(Node::items);
-    assert_eq!(item.map(Node::map_type), Some(MapType::Atomic));
-    assert_eq!(item.and_then(|i| i.field("name")).and_then(Node::default_value), Some(&json!("x")));
-    let one = t.field("one").map(Node::patch_strategies);
+    assert_eq!(items.map(SchemaNode::list_type), Some(ListType::Map(&["name".to_owned()])));
+    assert_eq!(items.and_then(SchemaNode::patch_merge_key), Some("name"));
+    let item = items.and_then(SchemaNode::items);
+    assert_eq!(item.map(SchemaNode::map_type), Some(MapType::Atomic));
+    assert_eq!(item.and_then(|i| i.field("name")).and_then(SchemaNode::default_value), Some(&json!("x")));
+    let one = t.field("one").map(SchemaNode::patch_strategies);
     assert_eq!(one, Some(PatchStrategies { merge: false, replace: true, retain_keys: true }));
-    assert!(t.field("raw").is_some_and(Node::preserve_unknown));
+    assert!(t.field("raw").is_some_and(SchemaNode::preserve_unknown));
     assert!(t.field("none").is_none());
 }

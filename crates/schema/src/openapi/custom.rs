@@ -13,8 +13,7 @@ const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
 
 /// One version of a custom resource.
 #[derive(Clone, Copy)]
-// RENAME: CustomResourceVersion
-pub struct Custom<'a> {
+pub struct CustomResourceVersion<'a> {
     /// The resource's names.
     pub resource: &'a Resource,
     /// The kind of its lists.
@@ -23,7 +22,7 @@ pub struct Custom<'a> {
     pub version: &'a Value,
 }
 
-impl Custom<'_> {
+impl CustomResourceVersion<'_> {
     /// Adds the type of its objects and that of their lists.
     pub(super) fn add(self, types: &mut Map<String, Value>, openapi: OpenApiVersion) {
         let mut list = rewrite(&list_of(self.resource, self.list_kind), openapi);

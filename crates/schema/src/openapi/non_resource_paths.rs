@@ -13,8 +13,7 @@ pub(super) const VERSIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.APIVersi
 pub(super) const VERSION_INFO: &str = "io.k8s.apimachinery.pkg.version.Info";
 
 /// The media type of a set of public keys (RFC 7517, 8.5.1).
-// RENAME: JWKS_MEDIA_TYPE
-pub const KEY_SET: &str = "application/jwk-set+json";
+pub const JWKS_MEDIA_TYPE: &str = "application/jwk-set+json";
 
 /// A read-only path. In v3, each has its own document.
 pub(super) struct NonResourcePath {
@@ -40,7 +39,7 @@ pub(super) fn non_resource_paths(resources: &[&Resource]) -> Vec<NonResourcePath
         page(".well-known/openid-configuration", "WellKnown", "getServiceAccountIssuerOpenIDConfiguration", None),
         page("api", "core", "getCoreAPIVersions", Some(VERSIONS)),
         page("apis", "apis", "getAPIVersions", Some(GROUPS)),
-        NonResourcePath { media: KEY_SET, ..page("openid/v1/jwks", "openid", "getServiceAccountIssuerOpenIDKeyset", None) },
+        NonResourcePath { media: JWKS_MEDIA_TYPE, ..page("openid/v1/jwks", "openid", "getServiceAccountIssuerOpenIDKeyset", None) },
         page("version", "version", "getCodeVersion", Some(VERSION_INFO)),
     ];
     let groups: BTreeSet<_> =

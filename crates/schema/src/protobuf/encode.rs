@@ -84,7 +84,7 @@ fn one(context: FieldContext<'_>, tag: u32, value: &Value, out: &mut Writer<'_>)
         Type::String => out.bytes(tag, text(context, value)?.as_bytes()),
         Type::Bytes => out.bytes(tag, &base64(context, value)?),
         // Clients compare a ControllerRevision's data byte for byte with Go's encoding.
-        Type::Json => out.bytes(tag, tricorn_meta::json::html_safe(value).as_bytes()),
+        Type::Json => out.bytes(tag, tricorn_meta::json::to_html_escaped_json(value).as_bytes()),
         Type::Bool => {
             let on = value.as_bool().or(value.is_null().then_some(false)).ok_or_else(|| context.error("a boolean is expected"))?;
             out.varint(tag, u64::from(on));

@@ -11,8 +11,8 @@ use prost::Message as _;
 use serde_json::{Map, Value, json};
 
 use super::table::{Cardinality, Form, Message, Type, table};
-use super::{around_items, decode, encode, encode_raw, open_item, seal, write_event};
-use crate::{Kind, Node, catalog, definitions};
+use super::{decode, encode, encode_raw, list_prefix_and_suffix, wrap_in_envelope, write_event, write_item_header};
+use crate::{SchemaNode, ValueType, catalog, definitions};
 
 /// Generates random values.
 struct Generator(TestRng);
@@ -228,9 +228,9 @@ fn lists_and_watch_events_wrap_encoded_items() {
         .map(|name| encode_raw(&json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}})).unwrap())
         .collect();
     let metadata = json!({"resourceVersion": "7", "continue": "c", "remainingItemCount": 300});
-    let [mut body, suffix] = around_items("apps/v1", "DeploymentList", &metadata, items.iter().map(Vec::len)).unwrap();
+    let [mut body, suffix] = list_prefix_and_suffix("apps/v1", "DeploymentList", &metadata, items.iter().map(Vec::len)).unwrap();
     for item in &items {
-        open_item(item.len(), &mut body);
+        write_item_header(item.len(), &mut body);
         body.extend(item);
     }
     body.extend(suffix);
@@ -251,7 +251,7 @@ fn lists_and_watch_events_wrap_encoded_items() {
         let (frame, after) = after.split_at(u32::from_be_bytes(*length) as usize);
         let event = meta::WatchEvent::decode(frame).unwrap();
         assert_eq!(event.r#type.as_deref(), Some("ADDED"));
-        assert_eq!(event.object.unwrap().raw.unwrap(), seal("apps/v1", "Deployment", item));
+        assert_eq!(event.object.unwrap().raw.unwrap(), wrap_in_envelope("apps/v1", "Deployment", item));
         rest = after;
     }
     assert!(rest.is_empty());
@@ -305,7 +305,9 @@ fn names_of(message: &Message, out: &mut Vec<&'static str>) {
 fn every_field_of_the_api_has_a_tag() {
     let mut without = Vec::new();
     for message in table().messages().iter().filter(|message| message.form == Form::Object) {
-        let Some(node) = definitions().node(message.name).filter(|node: &Node<'_>| node.kind() == Kind::Object) else { continue };
+        let Some(node) = definitions().node(message.name).filter(|node: &SchemaNode<'_>| node.kind() == ValueType::Object) else {
+            continue;
+        };
         let mut known = vec!["apiVersion", "kind", "shardInfo"];
         names_of(message, &mut known);
         let name = message.name.trim_start_matches("io.k8s.api.");

@@ -7,25 +7,23 @@ use tricorn_meta::Quantity;
 use tricorn_meta::json::list;
 
 /// Quantities by resource name.
-// RENAME: ResourceList
-pub type Amounts = BTreeMap<String, Quantity>;
+pub type ResourceList = BTreeMap<String, Quantity>;
 
 /// Parses a resource list from a manifest. Invalid quantities are skipped.
-// RENAME: parse_resource_list
-pub fn amounts(list: Option<&Value>) -> Amounts {
+pub fn parse_resource_list(list: Option<&Value>) -> ResourceList {
     let entries = list.and_then(Value::as_object).into_iter().flatten();
     entries.filter_map(|(name, amount)| Some((name.clone(), Quantity::from_json(amount)?))).collect()
 }
 
 /// Adds the quantities of `more` to `into`.
-pub fn add(into: &mut Amounts, more: &Amounts) {
+pub fn add(into: &mut ResourceList, more: &ResourceList) {
     for (name, amount) in more {
         let sum = into.get(name).map_or(*amount, |have| *have + *amount);
         into.insert(name.clone(), sum);
     }
 }
 
-fn max_into(into: &mut Amounts, to: &Amounts) {
+fn max_into(into: &mut ResourceList, to: &ResourceList) {
     for (name, amount) in to {
         if into.get(name).is_none_or(|have| have < amount) {
             into.insert(name.clone(), *amount);
@@ -40,12 +38,12 @@ pub(super) fn whole_bytes(amount: Quantity) -> Quantity {
 }
 
 /// The sum over a pod's containers, or the peak during its init containers if that is higher. `part` is `requests` or `limits`.
-pub fn containers_total(spec: &Value, part: &str) -> Amounts {
-    let of = |container: &Value| amounts(container.pointer(&format!("/resources/{part}")));
-    let mut total = Amounts::new();
+pub fn containers_total(spec: &Value, part: &str) -> ResourceList {
+    let of = |container: &Value| parse_resource_list(container.pointer(&format!("/resources/{part}")));
+    let mut total = ResourceList::new();
     list(spec, "containers").iter().for_each(|c| add(&mut total, &of(c)));
     // Init containers run one at a time, alongside the sidecars that started before them.
-    let (mut sidecars, mut peak) = (Amounts::new(), Amounts::new());
+    let (mut sidecars, mut peak) = (ResourceList::new(), ResourceList::new());
     for container in list(spec, "initContainers") {
         let mut now = of(container);
         if container.get("restartPolicy").and_then(Value::as_str) == Some("Always") {
@@ -62,13 +60,13 @@ pub fn containers_total(spec: &Value, part: &str) -> Amounts {
 }
 
 /// A pod's effective resources: its pod-level resources or else its containers' total, plus overhead. `part` is `requests` or `limits`.
-pub fn pod_total(pod: &Value, part: &str) -> Amounts {
+pub fn pod_total(pod: &Value, part: &str) -> ResourceList {
     let mut total = containers_total(&pod["spec"], part);
-    for (name, amount) in amounts(pod.pointer(&format!("/spec/resources/{part}"))) {
+    for (name, amount) in parse_resource_list(pod.pointer(&format!("/spec/resources/{part}"))) {
         total.insert(name, amount);
     }
     // Overhead is always added to requests, but only to limits that are set.
-    let mut overhead = amounts(pod.pointer("/spec/overhead"));
+    let mut overhead = parse_resource_list(pod.pointer("/spec/overhead"));
     if part == "limits" {
         overhead.retain(|name, _| total.contains_key(name));
     }

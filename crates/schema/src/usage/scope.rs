@@ -6,8 +6,7 @@ use tricorn_meta::json::{list, text};
 use super::qos_class;
 
 /// Whether the quota's scopes match the object. A quota without scopes matches everything.
-// RENAME: matches_scopes
-pub fn matches(quota: &Value, group: &str, plural: &str, object: &Value) -> bool {
+pub fn matches_scopes(quota: &Value, group: &str, plural: &str, object: &Value) -> bool {
     let is = |resource: &str| group.is_empty() && plural == resource;
     let holds = |scope: &str, operator: &str, values: &[&str]| match scope {
         "VolumeAttributesClass" => is("persistentvolumeclaims") && matches_names(&attributes_classes(object), operator, values),

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 use tricorn_meta::Timestamp;
 
-use super::{counted_in, matches, usage};
+use super::{matches_scopes, resource_for_quota_name, usage};
 
-fn to_json(amounts: &super::Amounts) -> Value {
+fn to_json(amounts: &super::ResourceList) -> Value {
     Value::Object(amounts.iter().map(|(name, amount)| (name.clone(), amount.to_string().into())).collect())
 }
 
@@ -29,7 +29,7 @@ fn quota_names_map_to_api_resources() {
         ("secrets", Some(("", "secrets"))),
         ("example.com/device", None),
     ] {
-        assert_eq!(counted_in(name), expected, "{name}");
+        assert_eq!(resource_for_quota_name(name), expected, "{name}");
     }
 }
 
@@ -87,7 +87,7 @@ fn scopes_select_pods() {
         (json!(["VolumeAttributesClass"]), json!([]), false, false),
     ] {
         let quota = quota(scopes, expressions);
-        assert_eq!((matches(&quota, "", "pods", &idle), matches(&quota, "", "pods", &busy)), (of_idle, of_busy), "{quota}");
+        assert_eq!((matches_scopes(&quota, "", "pods", &idle), matches_scopes(&quota, "", "pods", &busy)), (of_idle, of_busy), "{quota}");
     }
-    assert!(!matches(&quota(json!(["BestEffort"]), json!([])), "", "configmaps", &json!({})));
+    assert!(!matches_scopes(&quota(json!(["BestEffort"]), json!([])), "", "configmaps", &json!({})));
 }

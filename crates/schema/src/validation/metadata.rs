@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use serde_json::Value;
-use tricorn_meta::field::beginning;
+use tricorn_meta::field::truncate_to_bytes;
 use tricorn_meta::{FieldError, LabelSelector, names};
 
 use super::addresses::canonical_ip;
@@ -202,7 +202,7 @@ fn validate_owner_references(owners: &Field<'_>, errors: &mut ErrorList) {
                         format!("Only one reference can have Controller set to true. Found \"true\" in references for {other} and {name}");
                     owners.invalid(message, errors);
                 }
-                None => controller = Some(beginning(name, names::MAX_DNS_SUBDOMAIN_BYTES)),
+                None => controller = Some(truncate_to_bytes(name, names::MAX_DNS_SUBDOMAIN_BYTES)),
             }
         }
     }

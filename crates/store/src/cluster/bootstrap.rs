@@ -69,7 +69,7 @@ pub(crate) async fn identify(
         known => {
             let identity = match known {
                 Some(known) => Identity { name: config.name.clone(), ..known },
-                None => config.give_up.run_until_cancelled(new_identity(config, disk, transport)).await.ok_or(Error::Stopped)??,
+                None => config.cancel_start.run_until_cancelled(new_identity(config, disk, transport)).await.ok_or(Error::Stopped)??,
             };
             identity.write(disk)?;
             identity

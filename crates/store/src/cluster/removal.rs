@@ -5,7 +5,7 @@
 //! leader, just confirmed by a quorum, whose committed membership lacks this member and is later than what this member has applied.
 
 use crate::raft::node::RaftNode;
-use crate::runtime::failure::End;
+use crate::runtime::failure::StopReason;
 use crate::runtime::ticker::Ticker;
 use crate::types::member_of;
 use futures::future::join_all;
@@ -23,7 +23,7 @@ pub(crate) async fn drive(node: Arc<RaftNode>) {
     while ticks.next().await {
         let has_leader = node.leadership.borrow().leader.is_some();
         if !has_leader && node.stop.run_until_cancelled(is_removed(&node)).await == Some(true) {
-            return node.failure.end(End::Removed);
+            return node.failure.end(StopReason::Removed);
         }
     }
 }

@@ -29,8 +29,7 @@ const MAX_PENDING_FILES: usize = 128;
 
 /// Deletes the large files of one disk gradually. Dropping it frees all remaining space.
 #[derive(Debug)]
-// RENAME: DeleteScheduler
-pub struct Trash {
+pub struct DeleteScheduler {
     // Drop order matters: the thread stops pausing without the first field, and ends without the second.
     /// Bytes that have not been freed yet.
     waiting: Arc<AtomicU64>,
@@ -55,7 +54,7 @@ struct Unlinked {
     bytes: u64,
 }
 
-impl Trash {
+impl DeleteScheduler {
     /// Starts the thread. If that fails, files are deleted normally.
     #[allow(clippy::new_without_default)] // it starts a thread
     pub fn new() -> Self {
@@ -141,13 +140,13 @@ mod tests {
         file.metadata().unwrap().len()
     }
 
-    fn emptied(deleter: &Trash) {
+    fn emptied(deleter: &DeleteScheduler) {
         until_none(|| deleter.waiting.load(Ordering::Relaxed));
     }
 
     #[test]
     fn a_file_is_unlinked_at_once_and_truncated_in_steps() {
-        let (dir, deleter, started) = (tempfile::tempdir().unwrap(), Trash::new(), Instant::now());
+        let (dir, deleter, started) = (tempfile::tempdir().unwrap(), DeleteScheduler::new(), Instant::now());
         let (path, file) = made(dir.path(), "a", 3 * TRUNCATE_STEP_BYTES + 1);
         deleter.remove(&path).unwrap();
         assert_eq!(deleter.remove(&path).unwrap_err().kind(), io::ErrorKind::NotFound);
@@ -158,7 +157,7 @@ mod tests {
 
     #[test]
     fn hard_links_and_symlink_targets_are_not_truncated() {
-        let (dir, deleter) = (tempfile::tempdir().unwrap(), Trash::new());
+        let (dir, deleter) = (tempfile::tempdir().unwrap(), DeleteScheduler::new());
         let (path, file) = made(dir.path(), "a", 3 * TRUNCATE_STEP_BYTES);
         let [backup, pointer] = ["backup", "pointer"].map(|name| dir.path().join(name));
         fs::hard_link(&path, &backup).unwrap();
@@ -173,7 +172,7 @@ mod tests {
     #[test]
     fn throttling_stops_with_a_large_backlog_a_full_disk_or_a_shutdown() {
         assert!(may_throttle(MAX_PENDING_BYTES, MIN_FREE_BYTES) && !may_throttle(TRUNCATE_STEP_BYTES, MIN_FREE_BYTES - 1));
-        let (dir, deleter) = (tempfile::tempdir().unwrap(), Trash::new());
+        let (dir, deleter) = (tempfile::tempdir().unwrap(), DeleteScheduler::new());
         let (path, much) = made(dir.path(), "a", MAX_PENDING_BYTES + 1);
         deleter.remove(&path).unwrap();
         emptied(&deleter);

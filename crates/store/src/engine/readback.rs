@@ -13,13 +13,12 @@ const STEP_BYTES: usize = 256 << 10;
 const PAGE_BYTES: usize = 4 << 10;
 
 /// Reads a file sequentially with `O_DIRECT`. The page cache says nothing about what is on the disk, and should not be polluted.
-// RENAME: DirectReader
-pub struct Readback {
+pub struct DirectReader {
     file: File,
     buffer: Vec<u8>,
 }
 
-impl Readback {
+impl DirectReader {
     /// Falls back to buffered reads if the file system lacks `O_DIRECT`.
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = File::options().read(true).custom_flags(libc::O_DIRECT).open(path).or_else(|_| File::open(path))?;
@@ -51,8 +50,7 @@ pub(crate) fn read_without_readahead(file: &File, bytes: &mut [u8]) -> io::Resul
 }
 
 /// Turns an error from reading an expected file into damage, if it means that the data is lost.
-// RENAME: classify_read_error
-pub fn judged(path: &Path, error: io::Error) -> io::Error {
+pub fn classify_read_error(path: &Path, error: io::Error) -> io::Error {
     let is_lost =
         error.kind() == io::ErrorKind::NotFound || matches!(error.raw_os_error(), Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN));
     if is_lost { damaged(path, &error.to_string()) } else { error }
@@ -89,7 +87,8 @@ mod tests {
 
     #[test]
     fn media_errors_are_damage_and_resource_limits_are_not() {
-        let is_damage = |number| judged(Path::new("f"), io::Error::from_raw_os_error(number)).kind() == io::ErrorKind::InvalidData;
+        let is_damage =
+            |number| classify_read_error(Path::new("f"), io::Error::from_raw_os_error(number)).kind() == io::ErrorKind::InvalidData;
         assert_eq!([libc::EIO, libc::ENOENT, libc::EMFILE, libc::ENOMEM, libc::EACCES].map(is_damage), [true, true, false, false, false]);
     }
 }

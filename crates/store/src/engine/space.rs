@@ -8,14 +8,13 @@ const RESERVE_BYTES: u64 = 256 << 20;
 
 /// The size and free space of a file system, in bytes.
 #[derive(Debug, Clone, Copy)]
-// RENAME: DiskSpace
-pub struct Space {
+pub struct DiskSpace {
     total: u64,
     /// Bytes that an ordinary user can still write.
     pub free: u64,
 }
 
-impl Space {
+impl DiskSpace {
     /// The file system that holds `dir`. Blocks.
     pub fn of(dir: &Path) -> Option<Self> {
         let disk = statvfs(dir).ok()?;
@@ -30,8 +29,7 @@ impl Space {
     }
 
     /// Free bytes beyond the reserve.
-    // RENAME: available
-    pub fn spare(self) -> u64 {
+    pub fn available(self) -> u64 {
         self.free.saturating_sub(self.reserve())
     }
 }

@@ -73,13 +73,13 @@ impl Bucket for History<'_, '_> {
             return match self.all.take() {
                 // Free each row once it is written: the client may read slowly.
                 Some(all) => all.into_iter().try_for_each(|(key, row)| emit(key, &row)),
-                None => self.reader.in_order(&mut pause, &mut |key, value| take(key, value.len(), value)),
+                None => self.reader.export_rows(&mut pause, &mut |key, value| take(key, value.len(), value)),
             };
         }
-        self.all = self.reader.whole::<io::Error>(&mut pause)?;
+        self.all = self.reader.export_all::<io::Error>(&mut pause)?;
         match &self.all {
             Some(all) => all.iter().try_for_each(|(key, row)| emit(*key, row)),
-            None => self.reader.lengths(&mut pause, &mut |key, length| take(key, length, &[])),
+            None => self.reader.export_lengths(&mut pause, &mut |key, length| take(key, length, &[])),
         }
     }
 }
@@ -147,7 +147,7 @@ fn meta(reader: &Reader<'_>, position: &Position) -> io::Result<Rows> {
 
 /// Whether the latest revision has a row. The bumped first revision of a restored cluster has none.
 fn has_row(reader: &Reader<'_>) -> io::Result<bool> {
-    let none = HistoryLimits { rows: 0, bytes: 0, previous: false };
+    let none = HistoryLimits { rows: 0, bytes: 0, prev_kv: false };
     let history = reader.history(reader.revision(), Span::From(&[]), none)?;
     Ok(history.next == reader.revision())
 }
@@ -159,7 +159,7 @@ mod tests {
     use crate::engine::Disk;
     use crate::engine::MemoryDisk;
     use crate::engine::Purpose;
-    use tricorn_mvcc::{Import, Pending};
+    use tricorn_mvcc::{Import, PendingWrites};
     use tricorn_proto::mvccpb::KeyValue;
 
     fn written(engine: &dyn Engine, held: usize) -> Vec<u8> {
@@ -167,7 +167,7 @@ mod tests {
         let mut never_ends = |_: io::Result<Bytes>| -> io::Result<()> { Ok(()) };
         let pass: ChunkSink<'_> = &mut never_ends;
         let chunks = RefCell::new(pass);
-        let reader = Reader::open(view.as_ref()).unwrap().holding(held);
+        let reader = Reader::open(view.as_ref()).unwrap().with_sort_memory(held);
         let mut buckets: Vec<Box<dyn Bucket + '_>> = vec![Box::new(History { reader, chunks: &chunks, all: None })];
         let mut file = Vec::new();
         let done = write(&mut buckets, &mut |pages| {
@@ -182,7 +182,7 @@ mod tests {
     fn leases_are_exported_without_their_remaining_ttl() {
         let engine = MemoryDisk::default().open("state", Purpose::State).unwrap();
         let before = engine.view().unwrap();
-        let mut pending = Pending::new(before.as_ref());
+        let mut pending = PendingWrites::new(before.as_ref());
         Import::default().lease(&mut pending, 7, 30, 4);
         pending.store(|changes| engine.write(changes, false)).unwrap();
         let rows = leases(&Reader::open(engine.view().unwrap().as_ref()).unwrap()).unwrap();
@@ -193,7 +193,7 @@ mod tests {
     fn the_export_is_the_same_whether_or_not_it_fits_in_memory() {
         let engine = MemoryDisk::default().open("state", Purpose::State).unwrap();
         let before = engine.view().unwrap();
-        let (mut import, mut pending) = (Import::default(), Pending::new(before.as_ref()));
+        let (mut import, mut pending) = (Import::default(), PendingWrites::new(before.as_ref()));
         for revision in 2..1002_i64 {
             let key = [&revision.to_be_bytes()[..], b"_", &[0; 8]].concat();
             let name = (revision * 7 % 900).to_string();

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::time::Instant;
-use tricorn_mvcc::{AuthState, Import, Pending};
+use tricorn_mvcc::{AuthState, Import, PendingWrites};
 use tricorn_proto::authpb::{Role, User};
 use tricorn_proto::etcdserverpb::AlarmMember;
 use tricorn_proto::mvccpb::KeyValue;
@@ -176,9 +176,9 @@ impl Writer<'_> {
     }
 
     /// Writes the buffered rows, and whatever `more` adds.
-    fn write(&mut self, more: impl FnOnce(&Import, &mut Pending<'_>) -> io::Result<()>) -> io::Result<()> {
+    fn write(&mut self, more: impl FnOnce(&Import, &mut PendingWrites<'_>) -> io::Result<()>) -> io::Result<()> {
         let view = self.engine.view()?;
-        let mut pending = Pending::new(view.as_ref());
+        let mut pending = PendingWrites::new(view.as_ref());
         for (key, kv) in self.held.drain(..) {
             self.import.row(&mut pending, &key, kv).map_err(invalid_data)?;
         }

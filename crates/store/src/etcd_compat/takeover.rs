@@ -60,7 +60,7 @@ pub(crate) async fn run(config: &StoreConfig, wal_dir: Option<&Path>, transport:
         let etcd = Arc::new(blocking_io(move || EtcdMember::read(&there, is_forced)).await.map_err(refuse)?);
         let (cluster_id, member_id) = (etcd.cluster_id, etcd.member_id);
         let identity = Identity { format: FORMAT, cluster_id, member_id, name: config.name.clone(), has_log: true };
-        transport.belongs_to(cluster_id);
+        transport.set_cluster_id(cluster_id);
         let (standing, reported) = watch::channel(Standing::default());
         let (mut listeners, stop) = (listen(&config.peer_listen).await?, CancellationToken::new());
         // A member that continues alone must not make the others fence etcd off.
@@ -100,7 +100,7 @@ impl Takeover<'_> {
         }
         let stopped = || io::Error::other("stopped before the takeover was complete: the next start resumes it");
         let is_first =
-            self.config.force_new_cluster || self.config.give_up.run_until_cancelled(self.agree()).await.ok_or_else(stopped)??;
+            self.config.force_new_cluster || self.config.cancel_start.run_until_cancelled(self.agree()).await.ok_or_else(stopped)??;
         let Self { dir: Dir { disk, .. }, etcd, identity, .. } = self;
         blocking_io(move || {
             let applied = if is_first { build_state(&etcd, disk.as_ref())? } else { Position::stored(disk.as_ref())?.applied };
@@ -178,7 +178,8 @@ impl Takeover<'_> {
         let peers = members.map(|(id, member)| (*id, member.peer_urls.clone())).collect();
         let Self { config, transport, dir: Dir { disk, .. }, identity, .. } = self;
         let damage = Arc::new(Damage::new(disk.clone()));
-        let starting = Repair { identity, disk, damage: &damage, transport: *transport, stop: &config.give_up, max_wait: STATUS_TIMEOUT };
+        let starting =
+            Repair { identity, disk, damage: &damage, transport: *transport, stop: &config.cancel_start, max_wait: STATUS_TIMEOUT };
         starting.fetch(&peers, 0, "it is being taken over").await?;
         blocking_io(move || damage.clear()).await.map_err(|error| error.to_string())
     }

@@ -305,7 +305,7 @@ mod tests {
         assert_eq!(hashes(5, Ok(refused(tricorn_mvcc::Error::FutureRevision))), Ok(None));
         assert!(hashes(4, Ok(same)).is_err());
         assert!(hashes(5, Ok(refused(tricorn_mvcc::Error::Compacted))).is_err());
-        assert!(hashes(5, Err(LinkError { unsent: true, late: false, reason: "gone".into() })).is_err());
+        assert!(hashes(5, Err(LinkError { unsent: true, timed_out: false, reason: "gone".into() })).is_err());
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use crate::cluster::membership::{MembershipManager, undamaged};
 use crate::engine::Engine;
 use crate::raft::node::RaftNode;
-use crate::runtime::failure::End;
+use crate::runtime::failure::StopReason;
 use crate::runtime::{CancelOnDrop, host};
 use crate::state::State;
 use crate::state::damage::is_damage;
@@ -96,7 +96,7 @@ impl Scrubber {
         let abandoned = waiting.0.clone();
         let clear = move || {
             let engine = state.engine();
-            Reader::open(engine.view()?.as_ref())?.until(&abandoned).hash(0)?;
+            Reader::open(engine.view()?.as_ref())?.with_cancel_flag(&abandoned).hash(0)?;
             state.damage.clear()
         };
         host::blocking_io(clear).await
@@ -116,7 +116,7 @@ impl Scrubber {
             );
         }
         self.members.try_transfer(&undamaged(&answers)).await;
-        self.node.failure.end(End::Damaged(reason));
+        self.node.failure.end(StopReason::Damaged(reason));
     }
 }
 

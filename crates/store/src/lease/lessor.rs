@@ -56,7 +56,9 @@ impl TrackedLease {
 
     /// When to write its next checkpoint, unless it expires first.
     fn checkpoint_at(&self) -> Option<Instant> {
-        let left = self.lease.left() - (self.lease.granted / 2).min(self.checkpoint_interval.into()).max(MIN_CHECKPOINT_SECONDS.into()) - 1;
+        let left = self.lease.remaining_ttl()
+            - (self.lease.granted / 2).min(self.checkpoint_interval.into()).max(MIN_CHECKPOINT_SECONDS.into())
+            - 1;
         self.deadline.filter(|_| left > 0)?.checked_sub(seconds(left))
     }
 }
@@ -142,7 +144,7 @@ impl Lessor {
                     inner.change(*id, |tracked| tracked.deadline = None);
                     inner.leases.remove(id);
                 }
-                LeaseChange::Marked(lease) => {
+                LeaseChange::Checkpointed(lease) => {
                     let checkpointing = inner.checkpointing;
                     inner.change(lease.id, |tracked| {
                         (tracked.lease, tracked.checkpointed) = (*lease, lease.remaining > 0 || (tracked.checkpointed && checkpointing));
@@ -178,7 +180,7 @@ impl Lessor {
         let now = Instant::now();
         self.inner.lock().change_all(|tracked| {
             if tracked.end == Expiry::NotProposed {
-                tracked.deadline = tracked.deadline.map(|deadline| deadline.max(now + seconds(tracked.lease.left())));
+                tracked.deadline = tracked.deadline.map(|deadline| deadline.max(now + seconds(tracked.lease.remaining_ttl())));
             }
         });
     }
@@ -222,7 +224,7 @@ impl Lessor {
         let inner = self.inner.lock();
         let tracked = inner.leases.get(&id)?;
         let whole = |deadline: Instant| i64::try_from(deadline.saturating_duration_since(Instant::now()).as_secs()).unwrap_or(i64::MAX);
-        Some((tracked.lease.granted, tracked.deadline.map_or_else(|| tracked.lease.left(), whole)))
+        Some((tracked.lease.granted, tracked.deadline.map_or_else(|| tracked.lease.remaining_ttl(), whole)))
     }
 
     /// All lease ids. As in etcd, those that expire sooner come first, if deadlines are known.
@@ -252,7 +254,7 @@ impl Lessor {
         self.inner.lock().change(lease.id, |tracked| {
             // A new term may have reset it.
             if let Expiry::ProposalReceiver { is_in_doubt: before } = tracked.end
-                && tracked.lease.grant == lease.grant
+                && tracked.lease.grant_index == lease.grant_index
             {
                 tracked.end = if is_in_doubt || before { Expiry::Unknown } else { Expiry::NotProposed };
             }
@@ -295,7 +297,7 @@ impl Inner {
         let checkpoint_interval = half.map_or(MAX_CHECKPOINT_SECONDS, |half| half.min(MAX_CHECKPOINT_SECONDS));
         self.change_all(|tracked| {
             (tracked.end, tracked.deadline, tracked.checkpoint_interval) =
-                (Expiry::NotProposed, now.map(|now| now + seconds(tracked.lease.left())), checkpoint_interval);
+                (Expiry::NotProposed, now.map(|now| now + seconds(tracked.lease.remaining_ttl())), checkpoint_interval);
         });
     }
 
@@ -324,7 +326,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_renewal_clears_a_checkpoint_that_is_in_flight() {
         let lessor = Lessor::default();
-        let lease = Lease { id: 7, granted: 60, remaining: 0, grant: 1 };
+        let lease = Lease { id: 7, granted: 60, remaining: 0, grant_index: 1 };
         lessor.changed(&[LeaseChange::Granted(lease)]);
         lessor.lead(1);
         assert_eq!(lessor.renew(7), Renewal::Renewed { lease, checkpointed: false });
@@ -332,12 +334,12 @@ mod tests {
         assert_eq!(lessor.checkpoints(10), [Lease { remaining: 20, ..lease }]);
         // The checkpoint is not in the log yet, and an earlier clearing does not cover it.
         assert_eq!(lessor.renew(7), Renewal::Renewed { lease, checkpointed: true });
-        lessor.changed(&[LeaseChange::Marked(lease)]);
+        lessor.changed(&[LeaseChange::Checkpointed(lease)]);
         assert_eq!(lessor.renew(7), Renewal::Renewed { lease, checkpointed: true });
-        lessor.changed(&[LeaseChange::Marked(Lease { remaining: 20, ..lease })]);
+        lessor.changed(&[LeaseChange::Checkpointed(Lease { remaining: 20, ..lease })]);
         lessor.checkpoints_written();
         assert_eq!(lessor.renew(7), Renewal::Renewed { lease: Lease { remaining: 20, ..lease }, checkpointed: true });
-        lessor.changed(&[LeaseChange::Marked(lease)]);
+        lessor.changed(&[LeaseChange::Checkpointed(lease)]);
         assert_eq!(lessor.renew(7), Renewal::Renewed { lease, checkpointed: false });
     }
 
@@ -345,7 +347,8 @@ mod tests {
     async fn the_most_overdue_lease_is_listed_and_expires_first() {
         let lessor = Lessor::default();
         lessor.changed(
-            &[(1, 30), (2, 20), (3, 10), (4, 90)].map(|(id, granted)| LeaseChange::Granted(Lease { id, granted, remaining: 0, grant: 1 })),
+            &[(1, 30), (2, 20), (3, 10), (4, 90)]
+                .map(|(id, granted)| LeaseChange::Granted(Lease { id, granted, remaining: 0, grant_index: 1 })),
         );
         assert_eq!(lessor.ids(), [1, 2, 3, 4]);
         lessor.lead(1);
@@ -359,7 +362,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_new_term_restarts_the_deadlines() {
         let lessor = Lessor::default();
-        lessor.changed(&[LeaseChange::Granted(Lease { id: 7, granted: 60, remaining: 0, grant: 1 })]);
+        lessor.changed(&[LeaseChange::Granted(Lease { id: 7, granted: 60, remaining: 0, grant_index: 1 })]);
         lessor.lead(5);
         tokio::time::advance(Duration::from_secs(40)).await;
         lessor.lead(5);
@@ -372,7 +375,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_next_leader_continues_from_the_checkpoint() {
         let [first, follower, restarted] = [(); 3].map(|()| Lessor::default());
-        let granted = [LeaseChange::Granted(Lease { id: 7, granted: 60, remaining: 0, grant: 1 })];
+        let granted = [LeaseChange::Granted(Lease { id: 7, granted: 60, remaining: 0, grant_index: 1 })];
         first.changed(&granted);
         follower.changed(&granted);
         first.lead(1);
@@ -380,7 +383,7 @@ mod tests {
         assert_eq!(first.checkpoints(10), [], "one that is renewed in time costs no write");
         tokio::time::advance(Duration::from_secs(10)).await;
         let checkpoints = first.checkpoints(10);
-        follower.changed(&[LeaseChange::Marked(checkpoints[0])]);
+        follower.changed(&[LeaseChange::Checkpointed(checkpoints[0])]);
         restarted.replace(checkpoints);
         for next in [follower, restarted] {
             next.lead(2);
@@ -391,7 +394,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_abandoned_lease_expires_under_short_lived_leaders_and_a_renewed_one_costs_no_write() {
         let lessor = Lessor::default();
-        lessor.changed(&[7, 8].map(|id| LeaseChange::Granted(Lease { id, granted: 600, remaining: 0, grant: 1 })));
+        lessor.changed(&[7, 8].map(|id| LeaseChange::Granted(Lease { id, granted: 600, remaining: 0, grant_index: 1 })));
         let (mut written, mut ended) = (Vec::new(), Vec::new());
         // A leader a minute.
         for second in 0..1200 {
@@ -402,7 +405,7 @@ mod tests {
             }
             tokio::time::advance(Duration::from_secs(1)).await;
             for lease in lessor.checkpoints(10) {
-                lessor.changed(&[LeaseChange::Marked(lease)]);
+                lessor.changed(&[LeaseChange::Checkpointed(lease)]);
                 written.push(lease.id);
             }
             ended.extend(lessor.take_expired(10).iter().map(|lease| lease.id));
@@ -413,7 +416,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_lease_whose_expiry_may_be_in_the_log_is_not_renewed() {
         let lessor = Lessor::default();
-        let lease = Lease { id: 7, granted: 3, remaining: 0, grant: 1 };
+        let lease = Lease { id: 7, granted: 3, remaining: 0, grant_index: 1 };
         lessor.changed(&[LeaseChange::Granted(lease)]);
         lessor.lead(1);
         tokio::time::advance(Duration::from_secs(4)).await;
@@ -437,7 +440,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_uncertain_expiry_does_not_affect_a_new_lease_with_the_same_id() {
         let lessor = Lessor::default();
-        let [first, next] = [1, 2].map(|grant| Lease { id: 7, granted: 3, remaining: 0, grant });
+        let [first, next] = [1, 2].map(|grant| Lease { id: 7, granted: 3, remaining: 0, grant_index: grant });
         lessor.changed(&[LeaseChange::Granted(first)]);
         lessor.lead(1);
         tokio::time::advance(Duration::from_secs(4)).await;
@@ -450,7 +453,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn time_without_a_quorum_does_not_count_and_cancels_no_expiry() {
         let lessor = Lessor::default();
-        let [short, long] = [(1, 3), (2, 10)].map(|(id, granted)| Lease { id, granted, remaining: 0, grant: 1 });
+        let [short, long] = [(1, 3), (2, 10)].map(|(id, granted)| Lease { id, granted, remaining: 0, grant_index: 1 });
         lessor.changed(&[short, long].map(LeaseChange::Granted));
         lessor.lead(1);
         tokio::time::advance(Duration::from_millis(4500)).await;
@@ -465,7 +468,7 @@ mod tests {
     async fn an_expired_lease_blocks_no_checkpoint_and_leaks_nothing() {
         let lessor = Lessor::default();
         lessor.lead(1);
-        let [over, halfway] = [(1, 20), (2, 60)].map(|(id, granted)| Lease { id, granted, remaining: 0, grant: 1 });
+        let [over, halfway] = [(1, 20), (2, 60)].map(|(id, granted)| Lease { id, granted, remaining: 0, grant_index: 1 });
         lessor.changed(&[over, halfway].map(LeaseChange::Granted));
         tokio::time::advance(Duration::from_secs(31)).await;
         assert_eq!([lessor.checkpoints(1), lessor.checkpoints(1)], [vec![], vec![Lease { remaining: 29, ..halfway }]]);

@@ -60,7 +60,7 @@ impl LeaseManager {
 
     async fn revoke_expired(&self, lease: Lease, term: u64) {
         let revoke = command(Op::LeaseRevoke(LeaseRevokeRequest { id: lease.id }), Some(term));
-        match self.proposer.propose(&peer::Command { grants: vec![lease.grant], ..revoke }).await {
+        match self.proposer.propose(&peer::Command { grants: vec![lease.grant_index], ..revoke }).await {
             Ok(_) => self.node.counters.expired_leases.add(1),
             Err(Error::Refused(tricorn_mvcc::Error::LeaseNotFound)) => {}
             Err(error) => {
@@ -85,7 +85,7 @@ impl LeaseManager {
 
     async fn write_checkpoints(&self, leases: &[Lease], term: u64) -> Result<()> {
         let (checkpoints, grants) =
-            leases.iter().map(|lease| (LeaseCheckpoint { id: lease.id, remaining_ttl: lease.remaining }, lease.grant)).unzip();
+            leases.iter().map(|lease| (LeaseCheckpoint { id: lease.id, remaining_ttl: lease.remaining }, lease.grant_index)).unzip();
         let request = command(Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints }), Some(term));
         self.proposer.propose(&peer::Command { grants, ..request }).await.map(drop)
     }
@@ -207,7 +207,7 @@ mod tests {
         grant(1, 600).await.unwrap();
         let lessor = &store.inner.leases.lessor;
         let Renewal::Renewed { lease, .. } = lessor.renew(1) else { panic!("it has just been granted") };
-        lessor.changed(&[LeaseChange::Marked(Lease { remaining: 500, ..lease })]);
+        lessor.changed(&[LeaseChange::Checkpointed(Lease { remaining: 500, ..lease })]);
         let mut left_alone = Box::pin(store.lease_keep_alive(1));
         assert!(left_alone.as_mut().now_or_never().is_none());
         grant(2, 1).await.unwrap();
@@ -224,7 +224,7 @@ mod tests {
         store.lease_grant(LeaseGrantRequest { id: 1, ttl: 600 }).await.unwrap();
         let (leases, proposer) = (&store.inner.leases, &store.inner.proposer);
         let Renewal::Renewed { lease, .. } = leases.lessor.renew(1) else { panic!("it has just been granted") };
-        leases.lessor.changed(&[LeaseChange::Marked(Lease { remaining: 500, ..lease })]);
+        leases.lessor.changed(&[LeaseChange::Checkpointed(Lease { remaining: 500, ..lease })]);
         let all_permits = proposer.permits.acquire_many(crate::Timing::default().max_proposals.try_into().unwrap()).await.unwrap();
         assert!(matches!(leases.renew_locally(1).await, Err(Error::NotLeader)));
         drop(all_permits);

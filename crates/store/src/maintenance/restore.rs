@@ -18,7 +18,7 @@ use std::io;
 use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
-use tricorn_mvcc::Pending;
+use tricorn_mvcc::PendingWrites;
 
 const CHUNK_BYTES: usize = 1 << 20;
 /// The highest revision at which a restored cluster may start. The rest lasts 2,000 years at a million writes a second.
@@ -189,7 +189,7 @@ fn fill(config: RestoreConfig, content: impl FnOnce(&Arc<dyn Engine>) -> Result<
     };
     let mut info = SnapshotInfo { members: config.members.iter().map(|member| member.name.clone()).collect(), ..info };
     let view = engine.view().map_err(written)?;
-    let mut pending = Pending::new(view.as_ref());
+    let mut pending = PendingWrites::new(view.as_ref());
     tricorn_mvcc::drop_alarms(&mut pending);
     // Also with a bump of 0: the revision in the rows counts, whatever the header says.
     info.revision = tricorn_mvcc::bump(&mut pending, config.bump_revision, config.mark_compacted)

@@ -30,8 +30,7 @@ pub struct Leadership {
 impl Leadership {
     /// Whether this member has a leader and is not stalled. Otherwise its watchers get no events, whatever is written.
     #[must_use]
-    // RENAME: is_receiving_updates
-    pub fn is_in_touch(&self) -> bool {
+    pub fn is_receiving_updates(&self) -> bool {
         self.leader.is_some() && !self.is_stalled
     }
 }

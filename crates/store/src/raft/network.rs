@@ -142,7 +142,7 @@ fn until<T>(mut replies: BoxStream<'static, LinkResult<T>>, end: impl Future<Out
 }
 
 fn aborted_streams() -> LinkError {
-    LinkError { unsent: false, late: true, reason: "the replication stream was aborted".to_owned() }
+    LinkError { unsent: false, timed_out: true, reason: "the replication stream was aborted".to_owned() }
 }
 
 /// Polls `requests` on a separate task. openraft holds a lock while it reads the log for a request, and needs that lock to purge. A full
@@ -556,7 +556,7 @@ mod tests {
         let followers = FakePeers { scenario, held: Arc::new(Semaphore::new(0)), is_late: false, lane: Lane::Log };
         let play = async {
             let store = Store::start_on(one_of_three(), Arc::new(followers)).await.unwrap();
-            store.settled().await;
+            store.wait_until_ready().await;
             assert_eq!(store.counters().log_reversions.get(), 0);
             scenarios.send_replace(Scenario::Reverted);
             while store.counters().log_reversions.get() == 0 {
@@ -577,7 +577,7 @@ mod tests {
             let store = Store::start_on(config, Arc::new(FakePeers { scenario, held: held.clone(), is_late: false, lane: Lane::Log }))
                 .await
                 .unwrap();
-            store.settled().await;
+            store.wait_until_ready().await;
             let node = store.node();
             let all_have_all = |now: &openraft::RaftMetrics<Types>| {
                 now.replication.iter().flatten().all(|(_, has)| has.map(|id| id.index) == now.last_log_index)

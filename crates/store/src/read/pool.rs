@@ -5,7 +5,7 @@ use crate::runtime::{CancelOnDrop, host};
 use crate::state::State;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tricorn_mvcc::{Access, Meter, Reader};
+use tricorn_mvcc::{Access, Reader, ResponseBudget};
 use tricorn_proto::peer;
 
 /// Concurrent client reads of many rows. Raft's blocking work shares the same thread pool.
@@ -49,7 +49,7 @@ impl ReadPool {
         &self,
         permit: OwnedSemaphorePermit,
         caller: Option<peer::Caller>,
-        meter: Option<Arc<Meter>>,
+        meter: Option<Arc<ResponseBudget>>,
         query: impl FnOnce(&Reader<'_>, &Access) -> tricorn_mvcc::Result<T> + Send + 'static,
     ) -> Result<T> {
         let state = self.state.clone();
@@ -57,7 +57,8 @@ impl ReadPool {
         let abandoned = waiting.0.clone();
         let read = move || {
             let _permit = permit;
-            let query = |reader: &Reader<'_>, access: &Access| query(&reader.metered(meter.as_deref()).until(&abandoned), access);
+            let query =
+                |reader: &Reader<'_>, access: &Access| query(&reader.with_budget(meter.as_deref()).with_cancel_flag(&abandoned), access);
             state.check_read(state.read_as(|engine| engine.view(), caller.as_ref(), query))
         };
         host::blocking(read).await.map_err(|_| Error::Stopped)?

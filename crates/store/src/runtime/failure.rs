@@ -7,8 +7,7 @@ use tokio::sync::watch;
 
 /// Why a member has stopped without a shutdown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-// RENAME: StopReason
-pub enum End {
+pub enum StopReason {
     /// It was removed from the cluster. The text is etcd's.
     #[error("the member has been permanently removed from the cluster")]
     Removed,
@@ -20,8 +19,7 @@ pub enum End {
     Damaged(String),
     /// Its history differs from its cluster's. Its directory cannot be started again.
     #[error("{0}")]
-    // RENAME: Diverged
-    Disowned(&'static str),
+    Diverged(&'static str),
     /// An essential task panicked. It may be restarted.
     #[error("a task of the store has panicked")]
     Panicked,
@@ -29,16 +27,16 @@ pub enum End {
 
 /// The first failure of a member, if any. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Failure(watch::Sender<Option<End>>);
+pub(crate) struct Failure(watch::Sender<Option<StopReason>>);
 
 impl Failure {
     /// Reports an I/O failure.
     pub fn report(&self, reason: &impl Display) {
-        self.end(End::Broken(reason.to_string()));
+        self.end(StopReason::Broken(reason.to_string()));
     }
 
     /// Reports a failure. Only the first is kept, since later ones follow from it.
-    pub fn end(&self, reason: End) {
+    pub fn end(&self, reason: StopReason) {
         self.0.send_if_modified(|first_reason| {
             let first = first_reason.is_none();
             if first {
@@ -53,19 +51,19 @@ impl Failure {
     /// expires.
     pub async fn guard(self, task: impl Future<Output = ()>) {
         if AssertUnwindSafe(task).catch_unwind().await.is_err() {
-            self.end(End::Panicked);
+            self.end(StopReason::Panicked);
         }
     }
 
-    pub fn reason(&self) -> Option<End> {
+    pub fn reason(&self) -> Option<StopReason> {
         self.0.borrow().clone()
     }
 
     /// Waits for a failure.
-    pub async fn wait(&self) -> End {
+    pub async fn wait(&self) -> StopReason {
         // `self` holds the sender, so the channel cannot close.
         let _never_closed = self.0.subscribe().wait_for(Option::is_some).await.is_ok();
-        self.reason().unwrap_or_else(|| End::Broken(String::new()))
+        self.reason().unwrap_or_else(|| StopReason::Broken(String::new()))
     }
 }
 
@@ -75,7 +73,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_task_that_panics_ends_the_member() {
-        for (is_well, end) in [(true, None), (false, Some(End::Panicked))] {
+        for (is_well, end) in [(true, None), (false, Some(StopReason::Panicked))] {
             let failure = Failure::default();
             failure.clone().guard(async { assert!(is_well, "on purpose") }).await;
             assert_eq!(failure.reason(), end);

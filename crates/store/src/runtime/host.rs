@@ -112,8 +112,7 @@ impl Host {
 
     /// The next number from its generator.
     #[must_use]
-    // RENAME: next_random
-    pub fn roll(&self) -> u64 {
+    pub fn next_random(&self) -> u64 {
         let seed = self.inner.rng.fetch_add(GAMMA, Ordering::Relaxed).wrapping_add(GAMMA);
         let mixed = (seed ^ (seed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -165,8 +164,7 @@ impl Host {
     }
 
     /// How many of 1,000 task polls first yield to other tasks.
-    // RENAME: set_yield_rate
-    pub fn set_dither(&self, of_thousand: u32) {
+    pub fn set_yield_rate(&self, of_thousand: u32) {
         self.inner.yield_rate.store(of_thousand, Ordering::Relaxed);
     }
 
@@ -199,7 +197,7 @@ impl Host {
             }
         }
         let yield_rate = inner.yield_rate.load(Ordering::Relaxed);
-        if yield_rate > 0 && self.roll() % 1000 < u64::from(yield_rate) {
+        if yield_rate > 0 && self.next_random() % 1000 < u64::from(yield_rate) {
             context.waker().wake_by_ref();
             return false;
         }
@@ -212,8 +210,8 @@ impl Host {
 
     async fn disk_pause(&self) {
         let max_ms = self.inner.disk_ms.load(Ordering::Relaxed);
-        if max_ms > 0 && self.roll().is_multiple_of(2) {
-            tokio::time::sleep(Duration::from_millis(self.roll() % (u64::from(max_ms) + 1))).await;
+        if max_ms > 0 && self.next_random().is_multiple_of(2) {
+            tokio::time::sleep(Duration::from_millis(self.next_random() % (u64::from(max_ms) + 1))).await;
         }
     }
 }
@@ -286,8 +284,7 @@ pub(crate) async fn blocking_io<T: Send + 'static>(work: impl FnOnce() -> std::i
 
 /// Sleeps the calling thread to throttle background work. Does nothing in the simulation.
 #[allow(clippy::disallowed_methods)] // only called on background threads
-// RENAME: throttle_sleep
-pub fn nap(time: Duration) {
+pub fn throttle_sleep(time: Duration) {
     if Host::current().is_none() {
         std::thread::sleep(time);
     }
@@ -302,7 +299,7 @@ pub(crate) async fn disk_pause() {
 
 /// A random number.
 pub(crate) fn random() -> u64 {
-    Host::current().map_or_else(rand::random, |host| host.roll())
+    Host::current().map_or_else(rand::random, |host| host.next_random())
 }
 
 /// Milliseconds since 1970, by the wall clock.

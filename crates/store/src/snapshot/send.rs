@@ -95,7 +95,7 @@ pub(crate) async fn send(
             let mut throttle = Throttle::new(started, served());
             let mut pass = |chunk: io::Result<Bytes>| {
                 if let Some(pause) = throttle.after(started.elapsed(), Instant::now(), served()).filter(|_| !is_urgent) {
-                    host::nap(pause);
+                    host::throttle_sleep(pause);
                 }
                 let sent = match chunk {
                     Ok(nothing) if nothing.is_empty() => {

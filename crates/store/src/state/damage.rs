@@ -3,7 +3,7 @@
 
 use crate::data_dir::DAMAGED_FILE;
 use crate::engine::Disk;
-use crate::runtime::failure::{End, Failure};
+use crate::runtime::failure::{Failure, StopReason};
 use parking_lot::Mutex;
 use std::fmt::Display;
 use std::io;
@@ -69,7 +69,7 @@ impl Damage {
         {
             tracing::warn!(%error, "failed to write the damage marker; the next start will not repair the state");
         }
-        self.failure.end(End::Damaged(reason.to_string()));
+        self.failure.end(StopReason::Damaged(reason.to_string()));
     }
 
     /// [`Self::mark_and_stop`], if the error [is damage](is_damage).
@@ -94,7 +94,7 @@ impl Damage {
         if let Err(error) = self.disk.replace(crate::data_dir::identity::DIVERGED_FILE, why.as_bytes()) {
             tracing::warn!(%error, "failed to write the divergence marker; do not start this member again");
         }
-        self.failure.end(End::Disowned(why));
+        self.failure.end(StopReason::Diverged(why));
     }
 
     fn write(&self, reason: &impl Display) -> io::Result<()> {
@@ -121,7 +121,7 @@ mod tests {
         damage.mark_and_stop(&"second");
         damage.clear().unwrap();
         let first = "etcdserver: state: first".to_owned();
-        assert_eq!((damage.failure.reason(), later.load_marker().unwrap()), (Some(End::Damaged(first.clone())), Some(first)));
+        assert_eq!((damage.failure.reason(), later.load_marker().unwrap()), (Some(StopReason::Damaged(first.clone())), Some(first)));
 
         later.clear().unwrap();
         assert_eq!((later.is_marked(), later.load_marker().unwrap()), (false, None));

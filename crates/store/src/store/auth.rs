@@ -37,12 +37,12 @@ impl Store {
 
     /// Refuses an unauthenticated client.
     pub async fn require_user(&self) -> Result<()> {
-        if self.skips_auth() { Ok(()) } else { self.read(|_, access| access.named()).await }
+        if self.skips_auth() { Ok(()) } else { self.read(|_, access| access.check_authenticated()).await }
     }
 
     /// Refuses every client without the role `root`.
     pub async fn require_root(&self) -> Result<()> {
-        if self.skips_auth() { Ok(()) } else { self.read(|_, access| access.root()).await }
+        if self.skips_auth() { Ok(()) } else { self.read(|_, access| access.check_root()).await }
     }
 
     /// Waits until this member has caught up once. A new member knows no users and would take authentication for disabled. Call it before a
@@ -151,14 +151,14 @@ impl Store {
 
     /// Whether authentication is enabled. While it is, only `root` may ask.
     pub async fn auth_status(&self) -> Result<AuthStatusResponse> {
-        self.read_auth(|reader, access| access.root().and_then(|()| reader.auth_status()), |response| &mut response.header).await
+        self.read_auth(|reader, access| access.check_root().and_then(|()| reader.auth_status()), |response| &mut response.header).await
     }
 
     /// A user's roles, for itself and for `root`.
     pub async fn user_get(&self, request: AuthUserGetRequest) -> Result<AuthUserGetResponse> {
         let name = request.name;
         let query = move |reader: &tricorn_mvcc::Reader<'_>, access: &tricorn_mvcc::Access| {
-            access.see_user(&name)?;
+            access.check_get_user(&name)?;
             reader.user(&name)
         };
         self.read_auth(query, |response| &mut response.header).await
@@ -166,14 +166,14 @@ impl Store {
 
     /// All users, for `root`.
     pub async fn user_list(&self) -> Result<AuthUserListResponse> {
-        self.read_auth(|reader, access| access.root().and_then(|()| reader.users()), |response| &mut response.header).await
+        self.read_auth(|reader, access| access.check_root().and_then(|()| reader.users()), |response| &mut response.header).await
     }
 
     /// A role's permissions, for its holders and for `root`.
     pub async fn role_get(&self, request: AuthRoleGetRequest) -> Result<AuthRoleGetResponse> {
         let role = request.role;
         let query = move |reader: &tricorn_mvcc::Reader<'_>, access: &tricorn_mvcc::Access| {
-            access.see_role(&role)?;
+            access.check_get_role(&role)?;
             reader.role(&role)
         };
         self.read_auth(query, |response| &mut response.header).await
@@ -181,7 +181,7 @@ impl Store {
 
     /// All roles, for `root`.
     pub async fn role_list(&self) -> Result<AuthRoleListResponse> {
-        self.read_auth(|reader, access| access.root().and_then(|()| reader.roles()), |response| &mut response.header).await
+        self.read_auth(|reader, access| access.check_root().and_then(|()| reader.roles()), |response| &mut response.header).await
     }
 
     /// A linearizable read of users and roles.

@@ -100,8 +100,7 @@ impl Store {
 
     /// Returns once there is a leader, and this member has published its name and URLs, has caught up, and votes unless it is to stay a
     /// learner. Also returns when the member stops.
-    // RENAME: wait_until_ready
-    pub async fn settled(&self) {
+    pub async fn wait_until_ready(&self) {
         let node = self.node();
         let (mut leadership, mut applied) = (node.leadership.subscribe(), node.applied.subscribe());
         let mut metrics = node.raft.server_metrics();

@@ -38,7 +38,7 @@ impl Store {
         let read_cached = |reader: &Reader<'_>, access: &Access| read_range(&request, reader, access);
         match if self.skips_auth() { state.latest(&request) } else { Ok(None) } {
             Ok(Some(found)) => return Ok(found),
-            Ok(None) => match state.read_as(|engine| engine.glance(), self.caller().await?.as_ref(), read_cached) {
+            Ok(None) => match state.read_as(|engine| engine.cached_view(), self.caller().await?.as_ref(), read_cached) {
                 Err(error) if error.is_read_failure() => {}
                 answer => return answer,
             },
@@ -62,7 +62,7 @@ impl Store {
         if !is_serializable {
             return self.inner.reads.read_barrier().await;
         }
-        if self.inner.own_writes.are_pending() && self.node().leadership.borrow().is_in_touch() {
+        if self.inner.own_writes.are_pending() && self.node().leadership.borrow().is_receiving_updates() {
             self.await_own_writes().await;
         }
         Ok(())
@@ -179,7 +179,7 @@ mod tests {
             _ = read => unreachable!(),
             _ = started => leave.send(()).unwrap(),
         }
-        assert_eq!(reported.await.unwrap(), [const { Some(tricorn_mvcc::Error::Abandoned) }; 4]);
+        assert_eq!(reported.await.unwrap(), [const { Some(tricorn_mvcc::Error::Canceled) }; 4]);
         store.shutdown().await.unwrap();
     }
 

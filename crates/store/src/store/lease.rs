@@ -81,8 +81,8 @@ impl Store {
         self.inner.reads.read_barrier().await?;
         if !self.skips_auth() {
             let read = |reader: &Reader<'_>, access: &Access| {
-                access.named()?;
-                if access.root().is_ok() {
+                access.check_authenticated()?;
+                if access.check_root().is_ok() {
                     return Ok(());
                 }
                 reader.leases()?.iter().try_for_each(|lease| access.read_lease(reader, lease.id))

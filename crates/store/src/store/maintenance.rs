@@ -5,7 +5,7 @@ use crate::etcd_compat::export::stream_database;
 use crate::maintenance::backup::SnapshotStream;
 use crate::snapshot;
 use crate::store::{Store, complete, unexpected};
-use tricorn_mvcc::{Census, KvHash};
+use tricorn_mvcc::{KeyCount, KvHash};
 use tricorn_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse};
 use tricorn_proto::peer;
 use tricorn_proto::peer::answer::Reply;
@@ -15,17 +15,17 @@ impl Store {
     /// The hash of all revisions up to `revision`; 0 for the latest. See [`KvHash`].
     pub async fn hash_kv(&self, revision: i64) -> Result<KvHash> {
         self.await_own_writes().await;
-        self.scan(move |reader, access| access.root().and_then(|()| reader.hash(revision))).await
+        self.scan(move |reader, access| access.check_root().and_then(|()| reader.hash(revision))).await
     }
 
     /// The hash of everything that this member holds; see [`tricorn_mvcc::Reader::hash_everything`].
     pub async fn hash(&self) -> Result<u32> {
-        self.scan(|reader, access| access.root().and_then(|()| reader.hash_everything())).await
+        self.scan(|reader, access| access.check_root().and_then(|()| reader.hash_everything())).await
     }
 
     /// Counts this member's keys, reusing an `earlier` count where possible.
-    pub async fn census(&self, earlier: Option<Census>) -> Result<Census> {
-        self.scan(move |reader, access| access.root().and_then(|()| reader.census(earlier))).await
+    pub async fn census(&self, earlier: Option<KeyCount>) -> Result<KeyCount> {
+        self.scan(move |reader, access| access.check_root().and_then(|()| reader.key_count(earlier))).await
     }
 
     /// Raises, clears or lists alarms.
@@ -77,7 +77,7 @@ impl Store {
         self.require_root().await?;
         let stream = self.inner.backups.stream(encode).await?;
         // Check again on a state at least as new as the snapshot: this member may only now have applied `auth enable`.
-        self.read(|_, access| access.root()).await?;
+        self.read(|_, access| access.check_root()).await?;
         Ok(stream)
     }
 

@@ -99,7 +99,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
     // A new member was just found by its peer URLs; checking again would wait a second time for unreachable members.
     let may_have_moved = known.is_some();
     let (identity, initial_members) = identify(known, &config, disk.as_ref(), transport.as_ref()).await?;
-    transport.belongs_to(identity.cluster_id);
+    transport.set_cluster_id(identity.cluster_id);
     let counters = Arc::new(Counters::default());
     let (remover, to_remove) = EngineRemover::new();
     let unusable = |error: std::io::Error| Error::disk(format!("open {}", disk.location()), &error);
@@ -113,7 +113,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
             Ok(state)
         }
     };
-    let (stop, max_wait) = (&config.give_up, config.timing.request);
+    let (stop, max_wait) = (&config.cancel_start, config.timing.request);
     let repair = Repair { identity: &identity, disk: &disk, damage: &damage, transport: transport.as_ref(), stop, max_wait };
     let (log, state) = repair.open(open).await.map_err(unusable)?;
     let (state, peers) = (Arc::new(state), repair.peers().await.unwrap_or_default());
@@ -185,7 +185,7 @@ pub(crate) async fn start_on(mut config: StoreConfig, transport: Arc<dyn Transpo
         // Before serving: a member without a membership would vote for any candidate.
         if let Some(initial_members) = initial_members.filter(|_| pristine) {
             initialize_cluster(&node, disk.as_ref(), initial_members, &config.bootstrap).await
-        } else if config.stays_put && may_have_moved {
+        } else if config.verify_peer_urls && may_have_moved {
             check_peer_urls(&node, &config.peer_urls).await
         } else {
             Ok(())

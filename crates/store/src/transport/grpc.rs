@@ -78,7 +78,7 @@ mod tests {
     async fn the_next_url_is_tried_when_another_member_responds() {
         let ((store, url), (other, elsewhere)) = (member().await, member().await);
         let transport = GrpcTransport::new(None, None);
-        transport.belongs_to(store.cluster_id());
+        transport.set_cluster_id(store.cluster_id());
         let link = transport.link(Some(store.member_id()), &[elsewhere, url], Lane::Control);
         let together = futures::future::join_all([(); 2].map(|()| link.time_left(7, SILENCE_TIMEOUT))).await;
         assert!(together.into_iter().all(|response| response.is_err_and(|refused| refused.unsent)));
@@ -99,7 +99,7 @@ mod tests {
             (cluster ^ 1, Some(me), Some("etcdserver: cluster ID mismatch")),
         ] {
             let transport = GrpcTransport::new(None, None);
-            transport.belongs_to(cluster);
+            transport.set_cluster_id(cluster);
             let response = transport.link(to, std::slice::from_ref(&url), Lane::Control).time_left(7, SILENCE_TIMEOUT).await;
             assert_eq!(response.err().map(|error| error.reason).as_deref(), expected);
         }

@@ -73,7 +73,7 @@ impl HeartbeatStream {
 }
 
 fn unanswered() -> LinkError {
-    LinkError { unsent: false, late: false, reason: "the heartbeat stream has ended or is full".to_owned() }
+    LinkError { unsent: false, timed_out: false, reason: "the heartbeat stream has ended or is full".to_owned() }
 }
 
 #[cfg(test)]
@@ -125,7 +125,7 @@ mod tests {
     /// openraft backs off only if a member was unreachable.
     #[tokio::test]
     async fn the_first_heartbeat_gets_the_connection_error() {
-        let refused = LinkError { unsent: true, late: false, reason: "connection refused".to_owned() };
+        let refused = LinkError { unsent: true, timed_out: false, reason: "connection refused".to_owned() };
         let mut heartbeats = HeartbeatStream::new(|requests| async { Err(refused).inspect_err(|_| drop(requests)) }, TIMEOUT);
         assert!(heartbeats.beat(AppendRequest::default()).unwrap().await.unwrap_err().unsent);
     }

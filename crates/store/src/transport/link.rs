@@ -18,8 +18,7 @@ pub struct LinkError {
     /// The other member certainly did not process the request.
     pub unsent: bool,
     /// The request timed out.
-    // RENAME: timed_out
-    pub late: bool,
+    pub timed_out: bool,
     /// The cause.
     pub reason: String,
 }
@@ -27,12 +26,12 @@ pub struct LinkError {
 impl LinkError {
     /// A timeout after `within`.
     pub(crate) fn late(within: Duration) -> Self {
-        Self { unsent: false, late: true, reason: format!("no response within {} ms", within.as_millis()) }
+        Self { unsent: false, timed_out: true, reason: format!("no response within {} ms", within.as_millis()) }
     }
 
     /// The client's error if this happens to a forwarded write.
     pub(crate) fn for_write(&self) -> Error {
-        if self.late { Error::Timeout } else { Error::LeaderChanged }
+        if self.timed_out { Error::Timeout } else { Error::LeaderChanged }
     }
 }
 
@@ -53,14 +52,12 @@ pub enum Lane {
 /// Opens links.
 pub trait Transport: Send + Sync + 'static {
     /// Sets this member's cluster id, which peers check. It is called before any request other than [`Link::group`].
-    // RENAME: set_cluster_id
-    fn belongs_to(&self, _cluster_id: u64) {}
+    fn set_cluster_id(&self, _cluster_id: u64) {}
     /// A link to the member at one of `urls`. It connects lazily and reconnects. If `member` is given, only that member may respond: a
     /// removed one may still be running at its successor's address.
     fn link(&self, member: Option<u64>, urls: &[String], lane: Lane) -> Arc<dyn Link>;
     /// Offers the member at `urls` a reverse connection for the next seconds, in case it cannot dial this one.
-    // RENAME: offer_reverse_connection
-    fn stay_within_reach(&self, _member: u64, _urls: &[String]) {}
+    fn offer_reverse_connection(&self, _member: u64, _urls: &[String]) {}
     /// Releases whatever is kept for a member apart from its links.
     fn forget(&self, _member: u64) {}
 }

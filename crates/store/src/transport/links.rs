@@ -103,7 +103,7 @@ impl Links {
     /// See [`Transport::stay_within_reach`].
     pub fn stay_within_reach(&self, id: u64) {
         if let Some(entry) = self.known.lock().get(&id) {
-            self.transport.stay_within_reach(id, &entry.all());
+            self.transport.offer_reverse_connection(id, &entry.all());
         }
     }
 
@@ -137,7 +137,7 @@ impl Links {
         let mut known = self.known.lock();
         let entry = known.get_mut(&id).ok_or_else(|| LinkError {
             unsent: true,
-            late: false,
+            timed_out: false,
             reason: format!("no address is known for member {id:x}"),
         })?;
         if let Some(link) = entry.lanes.get(&lane) {
@@ -184,7 +184,7 @@ mod tests {
     async fn a_running_member_forgets_addresses_outside_its_membership() {
         let group = crate::fixtures::group(crate::CorruptionChecks::default()).await;
         let (links, ids) = (&group[0].0.node().links, BTreeSet::from_iter(group.iter().map(|(store, ..)| store.member_id())));
-        group[0].0.settled().await;
+        group[0].0.wait_until_ready().await;
         links.learn(7, &["http://there:2380".to_owned()]);
         let forgotten = async {
             while links.members().contains(&7) {

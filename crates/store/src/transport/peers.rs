@@ -201,7 +201,7 @@ mod tests {
     #[tokio::test]
     async fn write_latency_depends_on_the_latency_to_the_leader() {
         let store = crate::fixtures::single_member().await;
-        store.settled().await;
+        store.wait_until_ready().await;
         let node = store.node();
         node.links.peers.known.lock().peers.insert(7, after([Some(MS * 20)]));
         assert_eq!(node.distance(), Duration::ZERO);

@@ -5,8 +5,8 @@
 //! current one fills, in small steps with pauses as long as it stays ahead. Large batches gain nothing from zeros, so for them the rest of
 //! the file is only allocated.
 
-use crate::engine::delete_scheduler::Trash;
-use crate::engine::readback::{damaged, judged, read_without_readahead};
+use crate::engine::delete_scheduler::DeleteScheduler;
+use crate::engine::readback::{classify_read_error, damaged, read_without_readahead};
 use crate::engine::sync_dir;
 use nix::fcntl::{FallocateFlags, fallocate};
 use std::fs::{File, TryLockError};
@@ -84,7 +84,7 @@ pub(super) fn lock(dir: &Path) -> io::Result<File> {
 }
 
 /// The numbers of a directory's segments, in order. Unfinished and recycled files are deleted.
-pub(super) fn list(dir: &Path, deleter: &Trash) -> io::Result<Vec<u32>> {
+pub(super) fn list(dir: &Path, deleter: &DeleteScheduler) -> io::Result<Vec<u32>> {
     let mut numbers = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
@@ -134,7 +134,7 @@ pub(super) fn open(dir: &Path, number: u32, bytes: &mut Vec<u8>) -> io::Result<S
     let length = u32::try_from(file.metadata()?.len()).map_err(|_| damaged(&path, "it is longer than any log file"))?;
     bytes.resize(length as usize, 0);
     // Before any other read: once the kernel has started readahead, it continues.
-    read_without_readahead(&file, bytes).map_err(|error| judged(&path, error))?;
+    read_without_readahead(&file, bytes).map_err(|error| classify_read_error(&path, error))?;
     let ready = opened(dir, number, Arc::new(file))?;
     check_size(&path, length.into(), ready.size).map(|()| ready)
 }
@@ -218,12 +218,12 @@ pub(super) struct Preallocator {
     long: usize,
     /// Files that wait to be recycled.
     old: Vec<(PathBuf, Arc<File>)>,
-    deleter: Arc<Trash>,
+    deleter: Arc<DeleteScheduler>,
 }
 
 impl Preallocator {
     /// `ready` is the next segment, if recovery has found one.
-    pub fn new(dir: &Path, ready: Option<Segment>, deleter: Arc<Trash>) -> Self {
+    pub fn new(dir: &Path, ready: Option<Segment>, deleter: Arc<DeleteScheduler>) -> Self {
         Self { dir: dir.to_owned(), ready, maker: None, due: Arc::default(), long: 0, old: Vec::new(), deleter }
     }
 
@@ -310,7 +310,7 @@ mod tests {
     #[test]
     fn zeroing_follows_small_batches_and_is_skipped_when_most_are_large() {
         let dir = tempfile::tempdir().unwrap();
-        let mut preallocator = Preallocator::new(dir.path(), None, Arc::new(Trash::new()));
+        let mut preallocator = Preallocator::new(dir.path(), None, Arc::new(DeleteScheduler::new()));
         // Counts and KiB of the batches, KiB of the batch that needs the next file; the KiB due before it, and the target then.
         let cases: [(&[(usize, usize)], _, _, _); 5] = [
             (&[(32, 255)], 255, 16_320, ALL),

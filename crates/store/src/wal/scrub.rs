@@ -2,7 +2,7 @@
 
 use super::rows::Rows;
 use super::{files, walk};
-use crate::engine::readback::{Readback, damaged, judged};
+use crate::engine::readback::{DirectReader, classify_read_error, damaged};
 use parking_lot::Mutex;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ pub(super) struct Scrub {
     dir: PathBuf,
     /// The remaining segments, each with the end of its batches. The last one is being read.
     left: Vec<(u32, usize)>,
-    open: Option<Readback>,
+    open: Option<DirectReader>,
     /// What has been read of it.
     bytes: Vec<u8>,
 }
@@ -27,7 +27,7 @@ impl Scrub {
 
     /// Reads the next step of a file, and verifies the file once all of its batches are read.
     fn read(&mut self, path: &Path, number: u32, end: usize) -> io::Result<u64> {
-        let mut file = self.open.take().map_or_else(|| Readback::open(path), Ok)?;
+        let mut file = self.open.take().map_or_else(|| DirectReader::open(path), Ok)?;
         let piece = file.step()?;
         self.bytes.extend_from_slice(piece);
         let bytes = piece.len() as u64;
@@ -56,6 +56,6 @@ impl Iterator for Scrub {
         }
         // A file that has left the log may be deleted or overwritten.
         let counts = || self.rows.upgrade().is_some_and(|rows| rows.lock().ends().any(|(there, _)| there == number));
-        Some(read.or_else(|error| if counts() { Err(judged(&path, error)) } else { Ok(0) }))
+        Some(read.or_else(|error| if counts() { Err(classify_read_error(&path, error)) } else { Ok(0) }))
     }
 }

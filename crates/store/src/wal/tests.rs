@@ -13,7 +13,7 @@ use std::{fs, io};
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn open(dir: &Path) -> io::Result<Wal> {
-    Wal::open(dir, Arc::new(Trash::new()))
+    Wal::open(dir, Arc::new(DeleteScheduler::new()))
 }
 
 fn put(table: Table, key: &[u8], value: &[u8]) -> Change {
@@ -183,7 +183,7 @@ fn writes_fail_after_a_failed_rotation() {
         let preallocator = &mut wal.writer.lock().preallocator;
         let next = preallocator.take(FIRST + 1, 0).unwrap();
         let file = Arc::new(File::options().write(true).open("/dev/null").unwrap());
-        *preallocator = Preallocator::new(dir.path(), Some(Segment { file, ..next }), Arc::new(Trash::new()));
+        *preallocator = Preallocator::new(dir.path(), Some(Segment { file, ..next }), Arc::new(DeleteScheduler::new()));
     }
     wal.reclaim().unwrap_err();
     wal.write(vec![entry(2, 10)], false).unwrap_err();
@@ -370,7 +370,7 @@ proptest! {
     }
 }
 
-fn scrubbed(steps: Steps) -> io::Result<u64> {
+fn scrubbed(steps: ScrubSteps) -> io::Result<u64> {
     steps.sum()
 }
 

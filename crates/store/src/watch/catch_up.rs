@@ -104,7 +104,7 @@ pub(crate) async fn read_history(store: Arc<WatchableStore>, wanted: HistoryRequ
     let cache = catch_up.cache();
     let _of_stream = OptionFuture::from(stream.map(|stream| stream.0.acquire_owned())).await.and_then(std::result::Result::ok);
     let permit = ChunkPermit { _of_stream, whole: catch_up.chunks.clone().try_acquire_owned().ok(), cache };
-    let whole = HistoryLimits { previous, ..HistoryLimits::default() };
+    let whole = HistoryLimits { prev_kv: previous, ..HistoryLimits::default() };
     let limits = if permit.whole.is_some() { whole } else { HistoryLimits { bytes: SMALL_CHUNK_BYTES, ..whole } };
     // Take the permit before checking the cache: the readers ahead may be reading the same chunk.
     let reader_permit = catch_up.reader_permit().await?;
@@ -140,7 +140,7 @@ fn find(
     };
     // Each chunk visits all keys again, so the budget shrinks with the number of chunks.
     let max_rows = behind.min(MAX_INDEX_ROWS) / (usize::from(chunks) + 1);
-    Ok(match reader.history_of_few(from, feed.span(), HistoryLimits { rows: MAX_INDEXED_VERSIONS, ..limits }, max_rows)? {
+    Ok(match reader.history_by_key(from, feed.span(), HistoryLimits { rows: MAX_INDEXED_VERSIONS, ..limits }, max_rows)? {
         Some(history) => (history, chunks.checked_add(1)),
         None => (reader.history(from, feed.span(), limits)?, None),
     })
@@ -150,7 +150,7 @@ fn find(
 pub(crate) async fn read_prev_kvs(store: Arc<WatchableStore>, feed: Arc<Feed>, revision: i64, bare: Events) -> Result<Events> {
     let events = bare.clone();
     let read = async move {
-        let (reader_permit, limits) = (store.hub.catch_up.reader_permit().await?, HistoryLimits { rows: 1, bytes: 1, previous: true });
+        let (reader_permit, limits) = (store.hub.catch_up.reader_permit().await?, HistoryLimits { rows: 1, bytes: 1, prev_kv: true });
         let read = move || (store.state.read(|reader| reader.history(revision, feed.span(), limits)), drop(reader_permit)).0;
         match host::blocking(read).await.unwrap_or(Err(Error::Stopped)) {
             Ok(history) => {

@@ -23,8 +23,7 @@ static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 /// Keeps a minimum interval between the responses of a busy stream: a wakeup, encryption and a write cost more than most events. The more
 /// streams get the same events, the longer the interval.
 #[derive(Debug)]
-// RENAME: EventCoalescer
-pub struct Pacing {
+pub struct EventCoalescer {
     interval: Duration,
     /// When the last response was sent.
     answered: Instant,
@@ -36,7 +35,7 @@ pub struct Pacing {
     held: Option<Instant>,
 }
 
-impl Pacing {
+impl EventCoalescer {
     /// `interval` applies to a single very busy stream. It is rounded up to 1, 2, 4, 8 … milliseconds.
     #[must_use]
     pub fn new(interval: Duration) -> Self {
@@ -45,8 +44,7 @@ impl Pacing {
     }
 
     /// Waits for the next tick if the stream is busy. Cancel-safe.
-    // RENAME: wait
-    pub async fn rest(&self) {
+    pub async fn wait(&self) {
         if let Some(tick) = self.held_until() {
             tokio::time::sleep_until(tick).await;
         }
@@ -121,20 +119,20 @@ mod tests {
     #[test]
     fn ticks_of_slow_streams_are_ticks_of_fast_ones() {
         for (now, interval, tick) in [(0, 1, 1), (7, 2, 8), (8, 2, 10), (8, 5, 16), (15, 5, 16), (15, 50, 64), (64, 50, 128)] {
-            assert_eq!(next_tick(MS * now, Pacing::new(MS * interval).interval_among(1)), MS * tick, "{now} {interval}");
+            assert_eq!(next_tick(MS * now, EventCoalescer::new(MS * interval).interval_among(1)), MS * tick, "{now} {interval}");
         }
-        assert_eq!(next_tick(MS * 7 + MS / 2, Pacing::new(MS / 5).interval_among(1)), MS * 8);
+        assert_eq!(next_tick(MS * 7 + MS / 2, EventCoalescer::new(MS / 5).interval_among(1)), MS * 8);
     }
 
     /// Simulates events at these times. Returns the size of each response and the longest delay.
-    async fn play(pacing: &mut Pacing, times: impl IntoIterator<Item = u32>) -> (Vec<usize>, Duration) {
+    async fn play(pacing: &mut EventCoalescer, times: impl IntoIterator<Item = u32>) -> (Vec<usize>, Duration) {
         // The epoch may come from another test's paused clock, and lie ahead of this one's.
         tokio::time::sleep_until(*EPOCH).await;
         let started = Instant::now();
         let mut events = times.into_iter().map(|time| started + MS * time).peekable();
         let (mut answers, mut longest) = (Vec::new(), Duration::ZERO);
         while let Some(&first) = events.peek() {
-            pacing.rest().await;
+            pacing.wait().await;
             tokio::time::advance(first - Instant::now()).await;
             let count = std::iter::from_fn(|| events.next_if(|came| *came <= Instant::now())).count();
             longest = longest.max(first.elapsed());
@@ -147,14 +145,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_low_rate_is_never_delayed_even_in_bursts() {
         let even = (0..100).map(|event| event * 2);
-        assert_eq!(play(&mut Pacing::new(MS * 8), even).await, (vec![1; 100], Duration::ZERO));
+        assert_eq!(play(&mut EventCoalescer::new(MS * 8), even).await, (vec![1; 100], Duration::ZERO));
         let bursts = (0..100).map(|event| event / 10 * 50 + event % 10);
-        assert_eq!(play(&mut Pacing::new(MS * 8), bursts).await, (vec![1; 100], Duration::ZERO));
+        assert_eq!(play(&mut EventCoalescer::new(MS * 8), bursts).await, (vec![1; 100], Duration::ZERO));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_busy_stream_gets_one_response_a_tick_and_recovers_quickly() {
-        let mut pacing = Pacing::new(MS * 8);
+        let mut pacing = EventCoalescer::new(MS * 8);
         let (answers, longest) = play(&mut pacing, (0..3200).map(|event| event / 4)).await;
         assert!((100..=110).contains(&answers.len()) && longest <= MS * 9, "{answers:?} {longest:?}");
         pacing.sent(usize::MAX, 1);
@@ -167,7 +165,7 @@ mod tests {
     async fn the_delay_grows_with_the_event_rate_and_the_response_rate_does_not() {
         // The undelayed rate is one event in 16 ms.
         for (every, wait, count) in [(16, 0, 1000..1001), (12, 32, 750..950), (6, 32, 490..520), (3, 64, 245..270), (1, 64, 245..270)] {
-            let (answers, longest) = play(&mut Pacing::new(MS * 64), (0..16_000).step_by(every)).await;
+            let (answers, longest) = play(&mut EventCoalescer::new(MS * 64), (0..16_000).step_by(every)).await;
             assert!(count.contains(&answers.len()) && longest <= MS * (wait + 1), "{every}: {} {longest:?}", answers.len());
         }
     }
@@ -175,7 +173,7 @@ mod tests {
     #[test]
     fn thousands_of_streams_are_delayed_after_any_event() {
         for (streams, is_held) in [(100, false), (1000, true)] {
-            let mut pacing = Pacing::new(MS * 8);
+            let mut pacing = EventCoalescer::new(MS * 8);
             pacing.sent(1, streams);
             assert_eq!(pacing.held.is_some(), is_held, "{streams}");
         }
@@ -184,12 +182,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_interval_grows_with_the_stream_count_up_to_a_limit() {
         for (streams, longest) in [(0, 8), (10, 8), (50, 16), (100, 32), (1_000_000, 64), (usize::MAX, 64)] {
-            let mut pacing = Pacing::new(MS * 5);
+            let mut pacing = EventCoalescer::new(MS * 5);
             pacing.sent(100, streams);
-            pacing.rest().await;
+            pacing.wait().await;
             let sent = Instant::now();
             pacing.sent(100, streams);
-            pacing.rest().await;
+            pacing.wait().await;
             assert_eq!(sent.elapsed().as_millis(), longest, "{streams}");
         }
     }

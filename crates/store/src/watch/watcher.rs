@@ -106,8 +106,7 @@ impl Watcher {
 
     /// How many watches got the latest events, including this one.
     #[must_use]
-    // RENAME: fan_out
-    pub fn audience(&self) -> usize {
+    pub fn fan_out(&self) -> usize {
         self.feed.fan_out()
     }
 
@@ -158,8 +157,7 @@ impl Watcher {
     }
 
     /// The next message if it is ready. Unlike polling [`Watcher::next`], this neither starts a catch-up nor registers a waker.
-    // RENAME: try_next
-    pub fn at_hand(&mut self) -> Option<WatchMessage> {
+    pub fn try_next(&mut self) -> Option<WatchMessage> {
         while !self.ended {
             match self.backlog.as_deref_mut() {
                 None => {}
@@ -292,11 +290,11 @@ mod tests {
         put().await.unwrap();
         let (mut catch_up, mut now) = (watch(2), watch(0));
         put().await.unwrap();
-        assert_eq!(revision(now.at_hand()), Some(3));
-        assert_eq!(now.at_hand(), None);
-        assert_eq!(catch_up.at_hand(), None);
+        assert_eq!(revision(now.try_next()), Some(3));
+        assert_eq!(now.try_next(), None);
+        assert_eq!(catch_up.try_next(), None);
         assert_eq!(revision(catch_up.next().await), Some(2));
-        assert_eq!(revision(catch_up.at_hand()), Some(3), "read with the one before it");
+        assert_eq!(revision(catch_up.try_next()), Some(3), "read with the one before it");
         store.shutdown().await.unwrap();
     }
 
@@ -309,7 +307,7 @@ mod tests {
         let is_bare = || matches!(feed.pop(), Some(Item::Events(_, events)) if events.lack_prev_kv());
         let mut watch = store.watch(WatchOptions { key: "k".into(), prev_kv: true, ..WatchOptions::default() });
         put(2).await.unwrap();
-        let Some(WatchMessage::Events { events, .. }) = watch.at_hand() else { panic!("it has to be read") };
+        let Some(WatchMessage::Events { events, .. }) = watch.try_next() else { panic!("it has to be read") };
         assert!(events[0].prev_kv.as_ref().unwrap().value == [1; 5000][..] && !is_bare());
         drop(watch);
         put(3).await.unwrap();

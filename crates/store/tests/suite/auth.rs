@@ -65,7 +65,7 @@ async fn assert_permissions_enforced(store: &Store, token: &str) {
     assert_eq!(refused(within(alice.put(put("secret", "v"), None)).await), mvcc::Error::PermissionDenied);
     assert_eq!(refused(within(alice.user_list()).await), mvcc::Error::PermissionDenied);
     assert_eq!(refused(within(alice.snapshot()).await.map(drop)), mvcc::Error::PermissionDenied);
-    let anonymous = store.for_client(Credential::Nobody);
+    let anonymous = store.for_client(Credential::Anonymous);
     assert_eq!(refused(within(anonymous.range(get("k1"))).await), mvcc::Error::UserEmpty);
     assert_eq!(refused(within(anonymous.put(put("k1", "v"), None)).await), mvcc::Error::UserEmpty);
     assert_eq!(within(alice.user_get(AuthUserGetRequest { name: "alice".into() })).await.unwrap().roles, ["reader"]);
@@ -160,7 +160,7 @@ async fn member_that_missed_auth_enable_rejects_anonymous_requests() {
     cluster.stop(other).await;
     cluster.stop(leader).await;
     cluster.restart(lagging).await;
-    let anonymous = cluster.store(lagging).for_client(Credential::Nobody);
+    let anonymous = cluster.store(lagging).for_client(Credential::Anonymous);
     assert!(!anonymous.auth_state().enabled);
     let watch = async { anonymous.await_users().await.and(anonymous.require_read("k".into(), Bytes::new()).await) };
     let come_back = async {

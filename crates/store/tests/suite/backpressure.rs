@@ -236,7 +236,7 @@ async fn gets_blocked_on_the_disk_do_not_block_the_runtime() {
     let store = cluster.store(leader).clone();
     // Applying reads the state too, so wait until no more entries are coming.
     for n in 0..3 {
-        within(cluster.store(n).settled()).await;
+        within(cluster.store(n).wait_until_ready()).await;
     }
     within(store.put(put("k", "v"), None)).await.unwrap();
     let (term, reads) = (store.status().term, cluster.nodes[leader].faults.reads.clone());
@@ -282,7 +282,7 @@ async fn leader_with_a_hung_disk_hands_over_to_a_healthy_member() {
     }
     cluster.nodes.iter().for_each(|node| node.faults.clear());
     for n in 0..3 {
-        within(cluster.store(n).leadership().wait_for(Leadership::is_in_touch)).await.unwrap();
+        within(cluster.store(n).leadership().wait_for(Leadership::is_receiving_updates)).await.unwrap();
         assert!(value(cluster.store(n), "before").await.is_some() && value(cluster.store(n), "k").await.is_some(), "at {n}");
     }
     cluster.shutdown().await;
@@ -303,7 +303,7 @@ async fn assert_removal_refused(offset: usize, disk: fn(&DiskFaults) -> &FaultPo
     let cluster = Cluster::of_three(false, stable_timing()).await;
     let leader = cluster.leader().await;
     let (stuck, healthy) = ((leader + offset) % 3, (leader + 2) % 3);
-    within(cluster.store(stuck).settled()).await;
+    within(cluster.store(stuck).wait_until_ready()).await;
     // The member is fully up to date when its disk hangs, and no later entry reveals the hang.
     within(cluster.store(leader).put(put("k", "v"), None)).await.unwrap();
     within(cluster.store(stuck).read_index()).await.unwrap();
@@ -333,7 +333,7 @@ async fn lagging_member_refuses_backups() {
     let cluster = Cluster::of_three(false, stable_timing()).await;
     let leader = cluster.leader().await;
     let late = (leader + 1) % 3;
-    within(cluster.store(late).settled()).await;
+    within(cluster.store(late).wait_until_ready()).await;
     cluster.nodes[late].faults.state.set(Some(Fault::Blocks));
     within(cluster.store(leader).put(put("k", "v"), None)).await.unwrap();
     assert!(within(cluster.store(late).snapshot()).await.is_err());
@@ -349,7 +349,7 @@ async fn member_is_stalled_only_while_another_is_ahead() {
     let (store, late) = (cluster.store(leader).clone(), (leader + 1) % 3);
     // Each member publishes its client URLs with a log entry.
     for n in 0..3 {
-        within(cluster.store(n).settled()).await;
+        within(cluster.store(n).wait_until_ready()).await;
     }
     for n in 0..3 {
         cluster.store(n).read_index().await.unwrap();
@@ -368,7 +368,7 @@ async fn member_is_stalled_only_while_another_is_ahead() {
     assert!(within(leadership.wait_for(|now| now.is_stalled)).await.unwrap().leader.is_some());
     assert!(cluster.store(late).status().errors.concat().contains("stalled"));
     cluster.nodes[late].faults.clear();
-    within(leadership.wait_for(Leadership::is_in_touch)).await.unwrap();
+    within(leadership.wait_for(Leadership::is_receiving_updates)).await.unwrap();
     assert!(cluster.store(leader).leadership().borrow().is_leader);
     cluster.shutdown().await;
 }
@@ -397,7 +397,7 @@ async fn few_watchers_get_large_history_batches_and_none_is_blocked() {
         for _ in 0..200 {
             let mut watcher = store.watch(WatchOptions { key: "k".into(), start_revision: first, ..WatchOptions::default() });
             within(watcher.next()).await.unwrap();
-            let more = std::iter::from_fn(|| watcher.at_hand()).count();
+            let more = std::iter::from_fn(|| watcher.try_next()).count();
             held += usize::from(more > 20);
             watchers.push((watcher, first + 1 + i64::try_from(more).unwrap()));
         }

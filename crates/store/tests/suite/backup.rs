@@ -210,7 +210,7 @@ async fn restore_with_the_original_flags_gets_a_new_cluster_id() {
 async fn repeated_restore_from_etcd_databases_gets_new_cluster_ids() {
     let mut store = Store::start(config(&MemoryDisk::default())).await.unwrap();
     for _ in 0..3 {
-        within(store.settled()).await;
+        within(store.wait_until_ready()).await;
         let (mut file, before, disk) = (tempfile::tempfile().unwrap(), store.cluster_id(), MemoryDisk::default());
         file.write_all(&collect(store.database().await.unwrap()).await).unwrap();
         within(store.shutdown()).await.unwrap();

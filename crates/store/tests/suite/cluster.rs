@@ -12,7 +12,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use tricorn_bench::{Detour, Port};
+use tricorn_bench::{LinkProxy, ReservedPort};
 use tricorn_proto::etcdserverpb::{PutRequest, RangeRequest};
 use tricorn_store::{Bootstrap, Error, InitialMember, MemoryDisk, PeerListen, PeerTls, Store, StoreConfig, Timing};
 use tricorn_store_rocksdb::RocksDisk;
@@ -81,9 +81,9 @@ pub fn tls() -> PeerTls {
 pub struct Node {
     pub name: String,
     /// Stays reserved while the member is down, so that connections are refused at once.
-    pub port: Port,
+    pub port: ReservedPort,
     /// A proxy that adds latency, if the cluster has any.
-    detour: Option<Detour>,
+    detour: Option<LinkProxy>,
     pub storage: Arc<dyn tricorn_store::Disk>,
     pub memory: Option<MemoryDisk>,
     /// Fault injection, for in-memory disks.
@@ -144,7 +144,7 @@ impl Cluster {
 
     /// Reserves a port and a disk for one more member, without starting it.
     pub fn add_node(&mut self) {
-        let port = Port::reserve().unwrap();
+        let port = ReservedPort::reserve().unwrap();
         let (name, faults) = (format!("s{}", self.nodes.len() + 1), DiskFaults::default());
         let memory = self.dir.is_none().then(MemoryDisk::default);
         let storage = match (&self.dir, &memory) {
@@ -152,7 +152,7 @@ impl Cluster {
             (None, Some(memory)) => faults.wrap(memory),
             (None, None) => unreachable!(),
         };
-        let detour = self.round_trip.map(|round_trip| Detour::to(port.address(), round_trip).unwrap());
+        let detour = self.round_trip.map(|round_trip| LinkProxy::to(port.address(), round_trip).unwrap());
         self.nodes.push(Node { name, port, detour, storage, memory, faults, store: None });
     }
 
@@ -164,7 +164,7 @@ impl Cluster {
 
     pub fn url(&self, n: usize) -> String {
         let Node { port, detour, .. } = &self.nodes[n];
-        format!("https://{}", detour.as_ref().map_or(port.address(), Detour::address))
+        format!("https://{}", detour.as_ref().map_or(port.address(), LinkProxy::address))
     }
 
     pub fn config(&self, n: usize, listen: PeerListen) -> StoreConfig {

@@ -6,7 +6,7 @@ use rand::{Rng, RngExt, SeedableRng};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tricorn_store::{End, Store, StoreConfig, WatchMessage, WatchOptions};
+use tricorn_store::{StopReason, Store, StoreConfig, WatchMessage, WatchOptions};
 use tricorn_store_rocksdb::RocksDisk;
 
 /// A way to corrupt one file.
@@ -219,7 +219,7 @@ async fn snapshot_or_watch_that_hits_corruption_stops_the_member() {
                 && within(sent.chunks.recv()).await.unwrap().is_ok()
             {}
         }
-        assert!(matches!(within(store.failure()).await, End::Damaged(reason) if reason.contains("Corruption")), "{reader}");
+        assert!(matches!(within(store.failure()).await, StopReason::Damaged(reason) if reason.contains("Corruption")), "{reader}");
         let _failed = within(store.shutdown()).await;
     }
 }

@@ -115,7 +115,7 @@ async fn low_memory_profile_lowers_the_blob_threshold() {
     use tricorn_store::{Store, StoreConfig};
     for (is_thrifty, bytes, is_blob) in [(true, 1023, false), (true, 1024, true), (false, 1024, false), (false, 4096, true)] {
         let dir = tempfile::tempdir().unwrap();
-        let disk = || RocksDisk::new(dir.path(), RocksOptions { is_thrifty, ..RocksOptions::default() });
+        let disk = || RocksDisk::new(dir.path(), RocksOptions { low_memory: is_thrifty, ..RocksOptions::default() });
         let store = Store::start(StoreConfig::new("a", disk())).await.unwrap();
         store.leadership().wait_for(|now| now.is_leader).await.unwrap();
         store.put(PutRequest { key: "k".into(), value: vec![7; bytes].into(), ..PutRequest::default() }, None).await.unwrap();

@@ -4,10 +4,10 @@ use crate::cluster::{Cluster, get, put, stable_timing, until, value, within};
 use futures::FutureExt;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-use tricorn_bench::Port;
+use tricorn_bench::ReservedPort;
 use tricorn_proto::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest, RangeRequest};
 use tricorn_proto::peer;
-use tricorn_store::{Bootstrap, End, Error, MemoryDisk, PeerListen, Store, StoreConfig, Timing};
+use tricorn_store::{Bootstrap, Error, MemoryDisk, PeerListen, StopReason, Store, StoreConfig, Timing};
 
 /// At ten a second, this many heartbeats take longer than detecting an unresponsive peer.
 const DETECTION_HEARTBEATS: u64 = 40;
@@ -95,7 +95,7 @@ async fn member_is_reached_at_its_updated_peer_url() {
     assert!(matches!(taken, Err(Error::PeerUrlExists)), "{taken:?}");
 
     cluster.kill(moves);
-    let _before = std::mem::replace(&mut cluster.nodes[moves].port, Port::reserve().unwrap());
+    let _before = std::mem::replace(&mut cluster.nodes[moves].port, ReservedPort::reserve().unwrap());
     within(cluster.store(other).member_update(id, vec![cluster.url(moves)])).await.unwrap();
     within(cluster.store(leader).put(put("k", "v"), None)).await.unwrap();
     cluster.restart(moves).await;
@@ -114,8 +114,8 @@ async fn peer_url_of_a_quorum_member_can_be_updated_before_it_moves() {
     let mut cluster = Cluster::of(2, false, stable_timing()).await;
     let leader = cluster.leader().await;
     let (store, moves) = (cluster.store(leader).clone(), 1 - leader);
-    within(futures::future::join(store.settled(), cluster.store(moves).settled())).await;
-    let (id, there) = (cluster.store(moves).member_id(), Port::reserve().unwrap());
+    within(futures::future::join(store.wait_until_ready(), cluster.store(moves).wait_until_ready())).await;
+    let (id, there) = (cluster.store(moves).member_id(), ReservedPort::reserve().unwrap());
     // Nothing listens at the first URL, and the second has the wrong scheme.
     for url in ["https://127.0.0.1:9".to_owned(), cluster.url(moves).replace("https", "http"), format!("https://{}", there.address())] {
         within(store.member_update(id, vec![url])).await.unwrap();
@@ -134,7 +134,7 @@ async fn unreachable_member_participates_through_its_outgoing_connections() {
     let leader = cluster.leader().await;
     let (hidden, other) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.stop(hidden).await;
-    let _listed = std::mem::replace(&mut cluster.nodes[hidden].port, Port::reserve().unwrap());
+    let _listed = std::mem::replace(&mut cluster.nodes[hidden].port, ReservedPort::reserve().unwrap());
     cluster.restart(hidden).await;
     let (store, id) = (cluster.store(leader), cluster.store(hidden).member_id());
     within(store.put(put("k", "v"), None)).await.unwrap();
@@ -169,7 +169,7 @@ async fn member_removed_before_it_reached_any_peer_stops() {
     // It has no peer listener, and does not offer a reverse connection either.
     let joiner = within(Store::start(cluster.config(1, PeerListen::Nowhere))).await.unwrap();
     remove(&store, id).await;
-    assert_eq!(within(joiner.failure()).await, End::Removed);
+    assert_eq!(within(joiner.failure()).await, StopReason::Removed);
     within(joiner.shutdown()).await.unwrap();
     cluster.shutdown().await;
 }
@@ -179,7 +179,7 @@ async fn step_down_transfers_leadership_to_a_live_member() {
     let mut cluster = Cluster::of(5, false, stable_timing()).await;
     let leader = cluster.leader().await;
     let store = cluster.store(leader).clone();
-    within(futures::future::join_all((0..5).map(|n| cluster.store(n).settled()))).await;
+    within(futures::future::join_all((0..5).map(|n| cluster.store(n).wait_until_ready()))).await;
     // Picking the lowest or the highest id would pick a dead member.
     let mut others: Vec<usize> = (0..5).filter(|n| *n != leader).collect();
     others.sort_by_key(|n| cluster.store(*n).member_id());
@@ -218,7 +218,7 @@ async fn member_removed_while_offline_stops_on_return() {
 
     // Remove the leader, and elect a member that the offline one has never heard of.
     remove(cluster.store(leader), leader_id).await;
-    assert_eq!(within(cluster.store(leader).failure()).await, End::Removed);
+    assert_eq!(within(cluster.store(leader).failure()).await, StopReason::Removed);
     cluster.stop(leader).await;
     let fresh_id = cluster.store(fresh).member_id();
     until("the new one leads", async || {
@@ -226,7 +226,7 @@ async fn member_removed_while_offline_stops_on_return() {
     })
     .await;
     cluster.restart(away).await;
-    assert_eq!(within(cluster.store(away).failure()).await, End::Removed);
+    assert_eq!(within(cluster.store(away).failure()).await, StopReason::Removed);
     for stays in [other, fresh] {
         within(cluster.store(stays).put(put("k", "v"), None)).await.unwrap();
         assert_eq!(cluster.store(stays).failure().now_or_never(), None);
@@ -268,7 +268,7 @@ async fn linearizable_member_list_omits_uncommitted_members() {
     let cluster = Cluster::of(2, false, stable_timing()).await;
     let leader = cluster.leader().await;
     let (store, faults) = (cluster.store(leader), &cluster.nodes[1 - leader].faults);
-    within(futures::future::join(store.settled(), cluster.store(1 - leader).settled())).await;
+    within(futures::future::join(store.wait_until_ready(), cluster.store(1 - leader).wait_until_ready())).await;
     let listed = async |linearizable| within(store.members(linearizable)).await.unwrap().len();
     faults.log.block_at("newcomer");
     let add = store.member_add("newcomer".into(), vec!["https://127.0.0.1:9".into()], Vec::new(), true);
@@ -291,7 +291,7 @@ async fn explicit_learner_is_not_promoted_automatically() {
     cluster.add_node();
     let id = within(store.learner_add(vec![cluster.url(1)], 1)).await.unwrap();
     cluster.restart(1).await;
-    within(cluster.store(1).settled()).await;
+    within(cluster.store(1).wait_until_ready()).await;
     // A later join shows that the leader has checked for learners to promote.
     let later = cluster.join(0).await;
     let learners = within(store.members(true)).await.unwrap().into_iter().filter(|one| one.is_learner);
@@ -383,14 +383,14 @@ async fn leases_renew_despite_a_follower_with_a_timeout_below_its_latency() {
 #[tokio::test(flavor = "multi_thread")]
 async fn member_with_a_fixed_address_starts_only_at_its_registered_peer_url() {
     let mut cluster = Cluster::of_three(false, stable_timing()).await;
-    within(cluster.store(2).settled()).await;
+    within(cluster.store(2).wait_until_ready()).await;
     let id = cluster.store(2).member_id();
     cluster.stop(2).await;
-    let elsewhere = Port::reserve().unwrap();
+    let elsewhere = ReservedPort::reserve().unwrap();
     let urls = vec![format!("https://{}", elsewhere.address())];
     let start = || {
         let config = cluster.config(2, PeerListen::Addresses(vec![elsewhere.address()]));
-        Store::start(StoreConfig { peer_urls: urls.clone(), stays_put: true, ..config })
+        Store::start(StoreConfig { peer_urls: urls.clone(), verify_peer_urls: true, ..config })
     };
     let refusal = within(start()).await.err().unwrap().to_string();
     assert!(refusal.contains(&format!("know this member at {}", cluster.url(2))), "{refusal}");
@@ -414,7 +414,8 @@ async fn interrupted_join_also_pins_the_peer_url() {
     cluster.add_node();
     within(cluster.store(0).member_add("s2".into(), vec![cluster.url(1)], Vec::new(), false)).await.unwrap();
     interrupt_first_start(&cluster, 1).await;
-    let moved = StoreConfig { peer_urls: vec!["https://127.0.0.1:1".into()], stays_put: true, ..cluster.config(1, PeerListen::Nowhere) };
+    let moved =
+        StoreConfig { peer_urls: vec!["https://127.0.0.1:1".into()], verify_peer_urls: true, ..cluster.config(1, PeerListen::Nowhere) };
     let refusal = within(Store::start(moved)).await.err().unwrap().to_string();
     assert!(refusal.contains(&format!("know this member at {}", cluster.url(1))), "{refusal}");
     cluster.shutdown().await;
@@ -423,7 +424,7 @@ async fn interrupted_join_also_pins_the_peer_url() {
 #[tokio::test(flavor = "multi_thread")]
 async fn initial_member_does_not_bootstrap_after_removal_or_with_other_members() {
     let mut cluster = Cluster::of_three(false, stable_timing()).await;
-    within(cluster.store(2).settled()).await;
+    within(cluster.store(2).wait_until_ready()).await;
     let id = cluster.store(2).member_id();
     cluster.stop(2).await;
     remove(cluster.store(0), id).await;
@@ -448,7 +449,7 @@ async fn waiting_to_join_can_be_canceled() {
     let mut cluster = Cluster::of(1, false, stable_timing()).await;
     cluster.add_node();
     let config = cluster.config(1, PeerListen::Nowhere);
-    config.give_up.cancel();
+    config.cancel_start.cancel();
     assert!(matches!(within(Store::start(config)).await, Err(Error::Stopped)));
     cluster.shutdown().await;
 }
@@ -458,7 +459,7 @@ async fn leader_renews_no_lease_during_a_leadership_transfer() {
     let cluster = Cluster::of(2, false, stable_timing()).await;
     let leader = cluster.leader().await;
     let (store, successor) = (cluster.store(leader), 1 - leader);
-    within(futures::future::join(store.settled(), cluster.store(successor).settled())).await;
+    within(futures::future::join(store.wait_until_ready(), cluster.store(successor).wait_until_ready())).await;
     let lease = within(store.lease_grant(LeaseGrantRequest { ttl: 600, id: 0 })).await.unwrap().id;
     let renews = || store.lease_keep_alive(lease).now_or_never().is_some_and(|renewal| renewal.is_ok());
     until("it is renewed at once", async || renews()).await;
@@ -483,7 +484,7 @@ async fn dead_member_is_neither_promoted_nor_made_leader() {
     cluster.add_node();
     let learner = within(store.member_add("s4".into(), vec![cluster.url(3)], Vec::new(), true)).await.unwrap();
     cluster.restart(3).await;
-    within(cluster.store(3).settled()).await;
+    within(cluster.store(3).wait_until_ready()).await;
     let (successor, term) = (cluster.store((leader + 1) % 3).member_id(), store.leadership().borrow().term);
     cluster.kill(3);
     assert!(matches!(within(store.member_promote(learner)).await, Err(Error::LearnerNotReady)));
@@ -504,7 +505,7 @@ async fn rebootstrapped_member_stops_even_if_its_old_cluster_has_no_leader() {
     cluster.kill(0);
     cluster.set_disk(0, &MemoryDisk::default());
     cluster.restart(0).await;
-    assert!(matches!(within(cluster.store(0).failure()).await, End::Disowned(why) if why.contains("has lost its data")));
+    assert!(matches!(within(cluster.store(0).failure()).await, StopReason::Diverged(why) if why.contains("has lost its data")));
     cluster.kill(0);
     let kept = within(cluster.store(other).range(RangeRequest { serializable: true, ..get("k") })).await.unwrap();
     assert_eq!(kept.kvs.len(), 1);
@@ -532,7 +533,7 @@ async fn rebootstrapped_member_stops_when_its_old_cluster_contacts_it() {
     assert!(matches!(within(cluster.store(others[0]).read_index()).await, Err(Error::NoLeader | Error::Timeout)));
     assert!(cluster.store(others[0]).failure().now_or_never().is_none());
     cluster.restart(others[1]).await;
-    assert!(matches!(within(cluster.store(0).failure()).await, End::Disowned(why) if why.contains("has lost its data")));
+    assert!(matches!(within(cluster.store(0).failure()).await, StopReason::Diverged(why) if why.contains("has lost its data")));
     cluster.kill(0);
     assert!(matches!(Store::start(cluster.config(0, PeerListen::Nowhere)).await, Err(Error::DataDir { .. })));
     until("the others accept writes", async || cluster.store(1).range(get("k")).await.is_ok_and(|found| found.kvs[0].value == "v")).await;

@@ -14,7 +14,7 @@ use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use tricorn_proto::peer::Entry;
 use tricorn_store::mvcc::{Change, Table};
-use tricorn_store::{Disk, End, Error, MemoryDisk, PeerListen, Purpose, Store, Timing};
+use tricorn_store::{Disk, Error, MemoryDisk, PeerListen, Purpose, StopReason, Store, Timing};
 
 /// Three members with the same data in SST and blob files, whose logs have been purged.
 async fn cluster_with_data() -> Cluster {
@@ -48,7 +48,7 @@ fn file(cluster: &Cluster, n: usize, part: &str) -> PathBuf {
 /// Waits until a member stops because of corruption, and returns the reason.
 async fn wait_for_corruption_stop(cluster: &mut Cluster, n: usize) -> String {
     let store = cluster.nodes[n].store.take().unwrap();
-    let End::Damaged(reason) = within(store.failure()).await else { panic!("it stopped for another reason") };
+    let StopReason::Damaged(reason) = within(store.failure()).await else { panic!("it stopped for another reason") };
     let _failed = within(store.shutdown()).await;
     reason
 }

@@ -31,7 +31,7 @@ pub async fn clean(file: &StateFile) -> Result<()> {
             process.signal(Signal::SIGKILL);
         }
         for process in &processes {
-            process.gone(&format!("kill the processes in {name}"), EXIT_TIMEOUT).await?;
+            process.wait_for_exit(&format!("kill the processes in {name}"), EXIT_TIMEOUT).await?;
         }
     }
     if !names.is_empty() {

@@ -13,7 +13,7 @@ use crate::hosts::host;
 use crate::network::delay::Delay;
 use crate::network::{Cut, Network};
 use crate::state::{ClusterState, Desired, HostRecord, Mode, StateFile};
-use crate::system::disk::Leaves;
+use crate::system::disk::Survives;
 use crate::system::process::ProcessId;
 
 const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,7 +31,7 @@ pub async fn kill(file: &StateFile, name: &str) -> Result<()> {
 }
 
 /// Simulates a simultaneous power failure of hosts: kills them and discards the unsynced writes on their [own disks](HostRecord::disk).
-pub async fn cut_power(file: &StateFile, names: &[String], survives: Leaves) -> Result<()> {
+pub async fn cut_power(file: &StateFile, names: &[String], survives: Survives) -> Result<()> {
     let state = file.read()?;
     let mut hosts = Vec::new();
     for name in names {
@@ -68,7 +68,7 @@ pub async fn stop(file: &StateFile, name: &str, grace: Duration) -> Result<()> {
     if let Some(main) = record.main {
         host::resume(&record);
         main.signal(Signal::SIGTERM);
-        if let Err(error) = main.gone(&format!("stop {name}"), grace).await {
+        if let Err(error) = main.wait_for_exit(&format!("stop {name}"), grace).await {
             tracing::warn!(host = name, %error, "the host did not stop in time; killing it");
         }
     }
@@ -191,8 +191,7 @@ pub async fn partition(file: &StateFile, cuts: Vec<Cut>) -> Result<()> {
 }
 
 /// Drops a random `percent` of the packets to a host. 0 turns that off.
-// RENAME: drop_packets
-pub async fn lose(file: &StateFile, name: &str, percent: u8) -> Result<()> {
+pub async fn drop_packets(file: &StateFile, name: &str, percent: u8) -> Result<()> {
     let state = file.read()?;
     state.host(name)?;
     network(&state)?.set_packet_loss(name, percent).await

@@ -53,8 +53,7 @@ case $resolv in /run/*) mkdir -p "${resolv%/*}"; touch "$resolv" ;; esac
 [ ! -e "$resolv" ] || mount --bind /run/testbed-resolv.conf "$resolv""#;
 
 /// The prefix of the line in a host's log that records the exit status of its main process.
-// RENAME: EXIT_LOG_PREFIX
-pub const ENDED: &str = "testbed: the main process has ended";
+pub const EXIT_LOG_PREFIX: &str = "testbed: the main process has ended";
 
 const BOOT_TIMEOUT: Duration = Duration::from_secs(20);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -165,7 +164,7 @@ impl Host {
         }
         if let Some((mut child, id)) = self.init.take() {
             let _ = tokio::time::timeout(EXIT_TIMEOUT, child.wait()).await;
-            id.gone(&what, EXIT_TIMEOUT).await?;
+            id.wait_for_exit(&what, EXIT_TIMEOUT).await?;
         }
         Ok(())
     }
@@ -202,7 +201,9 @@ fn open_log(log: &Path) -> Result<std::fs::File> {
 /// Appends the main process's exit status to the host's log, because a process killed by a signal logs nothing itself.
 pub(crate) fn log_exit(log: &Path, status: &str) {
     use std::io::Write;
-    let note = |mut file: std::fs::File| writeln!(file, "{ENDED}: {status}").map_err(|e| Error::io(format!("write {}", log.display()), e));
+    let note = |mut file: std::fs::File| {
+        writeln!(file, "{EXIT_LOG_PREFIX}: {status}").map_err(|e| Error::io(format!("write {}", log.display()), e))
+    };
     if let Err(error) = open_log(log).and_then(note) {
         tracing::warn!(%error, "failed to write the exit status to the host's log");
     }
@@ -244,7 +245,7 @@ pub(crate) async fn power_off(record: &HostRecord) -> Result<()> {
         root.signal(Signal::SIGKILL);
     }
     for root in [record.init, record.main].into_iter().flatten() {
-        root.gone(&what, EXIT_TIMEOUT).await?;
+        root.wait_for_exit(&what, EXIT_TIMEOUT).await?;
     }
     Ok(())
 }

@@ -35,8 +35,7 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 /// What survives a power cut besides synced data. The values are the flags of `EXT4_IOC_SHUTDOWN`.
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
-// RENAME: Survives
-pub enum Leaves {
+pub enum Survives {
     /// The journal: file creations, renames and deletions, but not file contents.
     Names = 1,
     /// Only synced data.
@@ -90,7 +89,7 @@ impl Disk {
     }
 
     /// Cuts the power of the disk, which process `pid` has mounted.
-    pub fn cut(&self, pid: i32, survives: Leaves) -> Result<()> {
+    pub fn cut(&self, pid: i32, survives: Survives) -> Result<()> {
         shut_down(&self.path_in(pid), &self.0, survives).map_err(|e| Error::io(format!("cut the power of {}", self.0.display()), e))
     }
 
@@ -101,7 +100,7 @@ impl Disk {
 }
 
 /// Shuts down the file system of `mounted`. Refuses if that is the file system of `beneath`, which is the machine's own.
-fn shut_down(mounted: &Path, beneath: &Path, survives: Leaves) -> io::Result<()> {
+fn shut_down(mounted: &Path, beneath: &Path, survives: Survives) -> io::Result<()> {
     let disk = File::open(mounted)?;
     if disk.metadata()?.dev() == beneath.metadata()?.dev() {
         return Err(io::Error::other("the disk image is not mounted; refusing to shut down the machine's own file system"));

@@ -59,8 +59,7 @@ impl ProcessId {
     }
 
     /// Waits until the process has exited.
-    // RENAME: wait_for_exit
-    pub async fn gone(&self, what: &str, timeout: Duration) -> Result<()> {
+    pub async fn wait_for_exit(&self, what: &str, timeout: Duration) -> Result<()> {
         self.wait_for_state("ZX", what, timeout).await
     }
 
@@ -171,6 +170,6 @@ mod tests {
         assert!(tree(me).contains(&id));
         id.signal(Signal::SIGKILL);
         child.wait().await.unwrap();
-        id.gone("sleep to end", Duration::from_secs(5)).await.unwrap();
+        id.wait_for_exit("sleep to end", Duration::from_secs(5)).await.unwrap();
     }
 }

@@ -12,7 +12,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 use tricorn_bench::ClientTls;
-use tricorn_etcd_api::REASON;
+use tricorn_etcd_api::REASON_METADATA_KEY;
 use tricorn_proto::etcdserverpb::auth_client::AuthClient;
 use tricorn_proto::etcdserverpb::cluster_client::ClusterClient;
 use tricorn_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -74,7 +74,7 @@ impl Endpoints {
 
     /// Refuses credentials without `--endpoints`. Falling back to a kubeconfig could change a different cluster.
     pub fn check_unused(&self) -> Result<()> {
-        if self.tls.is_named() || self.user.is_some() {
+        if self.tls.is_configured() || self.user.is_some() {
             bail!("--cacert, --cert and --user go with --endpoints: add --endpoints, or remove them to use a kubeconfig");
         }
         Ok(())
@@ -269,7 +269,7 @@ fn into_result<T>(response: Result<Response<T>, Status>) -> Result<T> {
 
 /// The server's message, with the detailed reason that Tricorn sends in the metadata.
 fn status_error(status: &Status) -> anyhow::Error {
-    let reason = status.metadata().get_bin(REASON).and_then(|reason| reason.to_bytes().ok());
+    let reason = status.metadata().get_bin(REASON_METADATA_KEY).and_then(|reason| reason.to_bytes().ok());
     match (reason, std::error::Error::source(status)) {
         (Some(reason), _) => anyhow!("{}: {}", status.message(), String::from_utf8_lossy(&reason)),
         (None, Some(source)) => anyhow!("{}: {}", status.message(), anyhow::Chain::new(source).last().unwrap_or(source)),

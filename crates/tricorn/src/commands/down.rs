@@ -31,10 +31,10 @@ impl Args {
         if let Some(supervisor) = file.supervisor() {
             eprintln!("Taking the cluster down");
             supervisor.signal(Signal::SIGTERM);
-            if let Err(error) = supervisor.gone("stop the supervising process", STOP_TIMEOUT).await {
+            if let Err(error) = supervisor.wait_for_exit("stop the supervising process", STOP_TIMEOUT).await {
                 eprintln!("{error}: sending SIGKILL");
                 supervisor.signal(Signal::SIGKILL);
-                supervisor.gone("kill the supervising process", STOP_TIMEOUT).await?;
+                supervisor.wait_for_exit("kill the supervising process", STOP_TIMEOUT).await?;
             }
         }
         clean(&file).await?;

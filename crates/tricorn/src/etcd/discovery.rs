@@ -49,7 +49,7 @@ impl DiscoveryArgs {
             return Ok(());
         }
         let file = dir.join(DISCOVERED_FILE);
-        if !Store::has_begun(dir) {
+        if !Store::is_bootstrapped(dir) {
             let found = match &self.discovery_srv {
                 Some(domain) => {
                     let records = srv::look_up(domain, self.discovery_srv_name.as_deref(), &config.peer_urls).await;

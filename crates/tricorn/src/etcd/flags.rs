@@ -140,7 +140,7 @@ impl Args {
         config.peer_urls = self.peer_urls(&config.bootstrap)?;
         config.peer_source = source_address(&config.peer_urls).filter(|_| self.gates.has("SetMemberLocalAddr"));
         // With only the default URL given, an existing member keeps the peer URLs that it has.
-        if self.force_new_cluster && config.peer_urls == [DEFAULT_PEER_URL] && (Store::has_begun(dir) || Store::takes_over(dir)) {
+        if self.force_new_cluster && config.peer_urls == [DEFAULT_PEER_URL] && (Store::is_bootstrapped(dir) || Store::needs_takeover(dir)) {
             config.peer_urls.clear();
         }
         config.client_urls.clone_from(&self.advertise_client_urls);
@@ -178,14 +178,14 @@ impl Args {
         // etcd cannot tell its default from the same value given explicitly, and adapts both to `--name`.
         let is_default = self.initial_cluster == ["default=http://localhost:2380"] && self.name != "default";
         let members = if is_default { Vec::new() } else { initial_members(&self.initial_cluster)? };
-        if Store::takes_over(dir) {
+        if Store::needs_takeover(dir) {
             return Ok(Bootstrap::Takeover { wal_dir: wal_dir::from_flag(dir, self.wal_dir.as_deref())? });
         }
         let etcd_database = dir.join("member/snap/db");
         // The bootstrap flags are ignored once the member has data.
-        if !Store::has_begun(dir) {
+        if !Store::is_bootstrapped(dir) {
             self.check_initial_cluster(&members)?;
-        } else if !Store::has_begun_since(dir, &etcd_database) {
+        } else if !Store::is_bootstrapped_since(dir, &etcd_database) {
             // Restored with etcd's tools. Without this check the member would silently serve its older data.
             bail!(
                 "{} is newer than this member and would be ignored: move the directory `member` away, or into an empty data directory to \

@@ -34,7 +34,7 @@ impl Args {
         let mut tls = self.tls.listeners(&self.clients.urls(), &peers, &dir)?;
         (api_config.tls, config.peer_tls) = (tls.clients.take(), tls.peers.take());
         // Create nothing until all flags have been checked, because the first flags fix the member and cluster ids for good.
-        if !Store::has_begun(&dir) && !Store::takes_over(&dir) {
+        if !Store::is_bootstrapped(&dir) && !Store::needs_takeover(&dir) {
             check_ports_are_free(&config.peer_listen, &api_config)?;
             if let Bootstrap::Group { members, .. } = &config.bootstrap {
                 check_is_listed(&self.name, &config.peer_urls, members).await?;
@@ -73,7 +73,7 @@ fn check_ports_are_free(peers: &PeerListen, api_config: &EtcdApiConfig) -> Resul
 /// Serves clients until `stop` is cancelled or the store fails. Without a quorum, status requests and serializable reads still work.
 async fn serve(store: &Store, api_config: EtcdApiConfig, ready_timeout: Duration, stop: &CancellationToken) -> Result<()> {
     tokio::select! {
-        settled = tokio::time::timeout(ready_timeout, store.settled()) => if settled.is_err() {
+        settled = tokio::time::timeout(ready_timeout, store.wait_until_ready()) => if settled.is_err() {
             let why = match store.leadership().borrow().leader {
                 None => "there is no leader, so only serializable reads work",
                 Some(_) => "this member serves requests, and will vote and publish its addresses once it has caught up",
@@ -131,7 +131,7 @@ mod tests {
         let members = initial_members(&["a=http://127.0.0.1:1".into(), "b=http://127.0.0.1:2".into()]).unwrap();
         config.bootstrap = Bootstrap::Group { members, token: String::new() };
         let store = Store::start(config).await.unwrap();
-        let port = tricorn_bench::Port::reserve().unwrap();
+        let port = tricorn_bench::ReservedPort::reserve().unwrap();
         let address = port.address();
         let response = async {
             let mut stream = loop {

@@ -17,7 +17,7 @@ const OWNER_FILE: &str = "raft.of";
 pub fn from_flag(dir: &Path, wal_dir: Option<&Path>) -> Result<Option<PathBuf>> {
     let wal_dir = wal_dir.map(std::path::absolute).transpose()?.filter(|wal_dir| *wal_dir != dir.join("member/wal"));
     // An existing member that already has its log there may keep it.
-    if let Some(inside) = wal_dir.as_ref().filter(|wal_dir| wal_dir.starts_with(dir.join("member")) && !Store::has_begun(dir)) {
+    if let Some(inside) = wal_dir.as_ref().filter(|wal_dir| wal_dir.starts_with(dir.join("member")) && !Store::is_bootstrapped(dir)) {
         bail!("--wal-dir {}: the directory `member` is reserved for etcd's own data: move the log out of it", inside.display());
     }
     Ok(wal_dir)
@@ -69,7 +69,7 @@ fn ensure_symlink(dir: &Path, target: &Path) -> Result<()> {
         }
         Ok(current) if current == log || is_same(&link, &log) => Ok(()),
         // The log's file system has a new mount point.
-        Ok(_) if !link.exists() && has_log && Store::has_begun(dir) => {
+        Ok(_) if !link.exists() && has_log && Store::is_bootstrapped(dir) => {
             fs::remove_file(&link).with_context(|| format!("remove {old}"))?;
             ensure_symlink(dir, target)
         }
@@ -80,7 +80,7 @@ fn ensure_symlink(dir: &Path, target: &Path) -> Result<()> {
             )
         }
         // A new member without a log, or an existing member whose log was moved there by hand.
-        Err(error) if error.kind() == ErrorKind::NotFound && has_log == Store::has_begun(dir) => {
+        Err(error) if error.kind() == ErrorKind::NotFound && has_log == Store::is_bootstrapped(dir) => {
             let created = fs::create_dir_all(&log).and_then(|()| fsync_dir(target)).and_then(|()| symlink(&log, &link));
             created.and_then(|()| fsync_dir(dir)).with_context(|| format!("--wal-dir {}", target.display()))
         }

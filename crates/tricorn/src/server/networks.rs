@@ -23,7 +23,7 @@ fn service_addresses(service_cidr: &str) -> Result<ServiceAddresses> {
 
 /// The tenth address of the Service range, or the last one of a range that has fewer.
 pub fn default_cluster_dns(service_cidr: &str) -> Result<IpAddr> {
-    let number = service_addresses(service_cidr)?.numbers().take(10).max();
+    let number = service_addresses(service_cidr)?.range().take(10).max();
     Ok(Ipv4Addr::from_bits(number.with_context(|| format!("--service-cidr {service_cidr} has no addresses"))?).into())
 }
 

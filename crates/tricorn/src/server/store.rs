@@ -26,7 +26,7 @@ pub fn store_config(config: &Config, membership: &ServerMembership, certificates
         client: Arc::new(client_config(keys.etcd_ca.certificate_pem(), Some(certificates.peer.clone()), &[])?),
         callers: None,
     };
-    let options = RocksOptions { cache_bytes: config.cache_bytes, is_thrifty: true, ..RocksOptions::default() };
+    let options = RocksOptions { cache_bytes: config.cache_bytes, low_memory: true, ..RocksOptions::default() };
     let mut store = StoreConfig::new(&config.join.name, RocksDisk::new(&config.join.data_dir, options));
     store.bootstrap = membership.bootstrap.clone();
     store.peer_urls = vec![config.join.peer_url.clone()];
@@ -36,7 +36,7 @@ pub fn store_config(config: &Config, membership: &ServerMembership, certificates
     store.quota_bytes = config.quota_bytes;
     store.auto_compaction = config.auto_compaction;
     store.force_new_cluster = membership.force_new_cluster;
-    store.stays_put = true;
+    store.verify_peer_urls = true;
     store.has_own_thread = true;
     store.scrub_interval = config.scrub_interval;
     store.timing = config.timing;

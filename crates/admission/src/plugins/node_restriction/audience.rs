@@ -8,7 +8,7 @@ use tricorn_meta::Status;
 use tricorn_meta::field::aggregate;
 use tricorn_meta::json::{list, text};
 
-use crate::{Objects, Request};
+use crate::{AdmissionAttributes, ClusterReader};
 
 /// A node that has this verb on an audience, written as a resource, may request tokens for it regardless of the pod.
 const REQUEST_AUDIENCE_VERB: &str = "request-serviceaccounts-token-audience";
@@ -25,7 +25,7 @@ const IN_TREE_DRIVERS: [(&str, &str); 7] = [
 ];
 
 /// Rejects the TokenRequest unless a volume of `pod` needs its audience or the node is authorized for that audience.
-pub(super) async fn check(request: &Request<'_>, cluster: &dyn Objects, pod: &Value) -> Result<(), Status> {
+pub(super) async fn check(request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader, pod: &Value) -> Result<(), Status> {
     let audience = match list(request.new_object(), "spec.audiences") {
         // The API server's own audience.
         [] => "",
@@ -60,7 +60,7 @@ pub(super) async fn check(request: &Request<'_>, cluster: &dyn Objects, pod: &Va
 }
 
 /// Whether a volume projects a token for the audience, or has a CSI driver that requests one.
-async fn needs_audience(cluster: &dyn Objects, pod: &Value, volume: &Value, audience: &str) -> Result<bool, Status> {
+async fn needs_audience(cluster: &dyn ClusterReader, pod: &Value, volume: &Value, audience: &str) -> Result<bool, Status> {
     let mut tokens = list(volume, "projected.sources").iter().filter_map(|source| source.get("serviceAccountToken"));
     if tokens.any(|token| text(token, "audience") == audience) {
         return Ok(true);
@@ -93,7 +93,7 @@ fn driver(source: &Value) -> &str {
     }
 }
 
-async fn find(cluster: &dyn Objects, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Arc<Value>, Status> {
+async fn find(cluster: &dyn ClusterReader, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Arc<Value>, Status> {
     let found = cluster.get(group, resource, namespace, name).await?;
     // Kubernetes' listers use the singular in this error.
     found.ok_or_else(|| Status::not_found(group, resource.trim_end_matches('s'), name))

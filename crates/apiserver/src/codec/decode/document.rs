@@ -51,7 +51,7 @@ impl Duplicates {
 impl Document {
     /// Wraps a value whose decoder reports no duplicates.
     pub(super) fn of(value: Value) -> Result<Self, TooManyItems> {
-        if tricorn_meta::json::items_in(&value) > MAX_ITEMS {
+        if tricorn_meta::json::count_list_objects(&value) > MAX_ITEMS {
             Err(TooManyItems)
         } else {
             Ok(Self { value, duplicates: Duplicates::default() })
@@ -100,7 +100,7 @@ impl Reader<'_> {
 
     /// Prepends a segment to the paths collected from index `before` on.
     fn prefix(&mut self, before: usize, segment: &str) {
-        let segment = tricorn_meta::field::beginning(segment, MAX_PATH_SEGMENT_BYTES);
+        let segment = tricorn_meta::field::truncate_to_bytes(segment, MAX_PATH_SEGMENT_BYTES);
         for path in self.duplicates.iter_mut().skip(before) {
             let dot = if path.starts_with('[') { "" } else { "." };
             *path = format!("{segment}{dot}{path}");

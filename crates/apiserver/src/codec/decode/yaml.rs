@@ -6,7 +6,7 @@ use super::document::{Document, Duplicates, MAX_DUPLICATES, MAX_EXPANDED_SIZE, T
 use serde_json::{Map, Value};
 use serde_saphyr::granit_parser::{self, Event, Parser, ScalarStyle, ScanError, StrInput, Tag};
 use std::collections::HashMap;
-use tricorn_meta::json::{MAX_DEPTH, nests_deeper};
+use tricorn_meta::json::{MAX_DEPTH, exceeds_depth};
 
 /// The parser does work for every `%TAG` directive at each tag, and copies the directive's text.
 const MAX_DIRECTIVES: usize = 100;
@@ -89,7 +89,7 @@ impl<'a> YamlReader<'a> {
             Event::Alias { anchor_id, .. } => {
                 let (value, size) = self.anchors.get(&anchor_id).ok_or(YamlError::Invalid("an anchor contains itself"))?;
                 grow(&mut self.size, *size)?;
-                return if nests_deeper(value, depth) { Err(TOO_DEEP) } else { Ok(value.clone()) };
+                return if exceeds_depth(value, depth) { Err(TOO_DEEP) } else { Ok(value.clone()) };
             }
             Event::Scalar { value, style, anchor_id, tag, .. } => {
                 grow(&mut self.size, value.len())?;

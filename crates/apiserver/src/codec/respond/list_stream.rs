@@ -134,7 +134,7 @@ mod tests {
                     // end the envelope.
                     let mut fields = Vec::new();
                     for item in &items {
-                        tricorn_schema::protobuf::open_item(item.len(), &mut fields);
+                        tricorn_schema::protobuf::write_item_header(item.len(), &mut fields);
                         fields.extend_from_slice(item);
                     }
                     assert!(whole.starts_with(b"k8s\0") && whole.ends_with(&[fields, b"\x1a\0\x22\0".into()].concat()));

@@ -195,7 +195,7 @@ async fn custom_kinds_have_protobuf_for_their_metadata_only() {
     let missing = ask(&api, Method::GET, &format!("{CROWNS}/none"), PROTOBUF, None).await.status();
     assert_eq!(missing.code, Some(406));
     // There is no protobuf schema to decode a custom object with.
-    let sent = protobuf::seal("sea.example/v1", "Crown", b"");
+    let sent = protobuf::wrap_in_envelope("sea.example/v1", "Crown", b"");
     assert_eq!(ask(&api, Method::POST, CROWNS, media::JSON, Some((PROTOBUF, sent))).await.code, 400);
 
     let crown = json!({"apiVersion": "sea.example/v1", "kind": "Crown", "metadata": {"name": "d"}, "spec": {"n": [1, -2.5, null, "é"]}});

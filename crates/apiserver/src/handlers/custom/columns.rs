@@ -127,7 +127,7 @@ fn fraction(number: f64) -> String {
 fn document(value: &Value) -> String {
     let mut sorted = value.clone();
     sorted.sort_all_objects();
-    tricorn_meta::json::html_safe(&sorted)
+    tricorn_meta::json::to_html_escaped_json(&sorted)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use crate::handlers::target::Target;
 use crate::object_meta;
 use serde_json::{Value, json};
 use tricorn_meta::Status;
-use tricorn_registry::{Beside, Registry, StoredResource, Version};
+use tricorn_registry::{ExtraOps, Freshness, Registry, StoredResource};
 pub(crate) const ESTABLISHED: &str = "Established";
 pub(crate) const TERMINATING: &str = "Terminating";
 /// The finalizer that keeps a terminating CRD until its objects are deleted.
@@ -51,13 +51,13 @@ pub(crate) fn mark_terminating(crd: &mut Value) {
 pub(crate) async fn guard_create(
     registry: &Registry,
     Target { handler, name, .. }: Target<'_>,
-    mut extra_ops: Beside,
-) -> Result<Beside, Status> {
+    mut extra_ops: ExtraOps,
+) -> Result<ExtraOps, Status> {
     if handler.is_builtin() {
         return Ok(extra_ops);
     }
     let (definitions, definition) = (crd_resource(), format!("{}.{}", handler.plural, handler.group));
-    let crd = registry.get(&definitions, "", &definition, Version::Any).await?;
+    let crd = registry.get(&definitions, "", &definition, Freshness::Any).await?;
     // The CRD was recreated with another scope, so the object would be stored under a key that is never read.
     if (crd.value()["spec"]["scope"] == "Namespaced") != handler.namespaced {
         return Err(Status::path_not_found());
@@ -66,6 +66,6 @@ pub(crate) async fn guard_create(
         let why = "create not allowed while custom resource definition is terminating";
         return Err(Status::forbidden(&handler.group, &handler.plural, name, why));
     }
-    extra_ops.unchanged(&definitions, "", &definition, crd.revision());
+    extra_ops.require_unchanged(&definitions, "", &definition, crd.revision());
     Ok(extra_ops)
 }

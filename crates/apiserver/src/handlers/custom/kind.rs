@@ -6,11 +6,11 @@ use crate::handlers::{HandlerTable, ResourceHandler, ScalePaths, preference};
 use crate::object_meta;
 use serde_json::Value;
 use std::sync::Arc;
-use tricorn_meta::json::printed;
+use tricorn_meta::json::format_like_go;
 use tricorn_meta::{FieldError, GroupVersionKind, Timestamp, gvk};
 use tricorn_registry::Object;
-use tricorn_schema::openapi::Custom;
-use tricorn_schema::{Node, Resource, Subresource, custom, kinds, normalize_metadata, prune, prune_unknown};
+use tricorn_schema::openapi::CustomResourceVersion;
+use tricorn_schema::{Resource, SchemaNode, Subresource, custom, kinds, normalize_metadata, prune, prune_unknown};
 
 /// Ends the watches of a CRD's handlers when those are replaced. It holds 0 until the CRD's spec changes or the CRD is deleted, and then
 /// the last revision that the old handlers may serve.
@@ -41,19 +41,19 @@ pub(crate) struct CustomKind {
 }
 
 impl CustomKind {
-    pub(crate) fn node(&self) -> Node<'_> {
+    pub(crate) fn node(&self) -> SchemaNode<'_> {
         self.schema.node()
     }
 
     /// The schema of another version, served or not.
-    pub(crate) fn node_in(&self, api_version: &str) -> Option<Node<'_>> {
+    pub(crate) fn node_in(&self, api_version: &str) -> Option<SchemaNode<'_>> {
         let is_of_group = gvk::split_api_version(api_version).0 == self.schema.resource.group;
         self.schemas.iter().find(|schema| is_of_group && schema.is_of(api_version)).map(|schema| schema.node())
     }
 
     /// The input for this version's OpenAPI documents.
-    pub(crate) fn published(&self) -> Custom<'_> {
-        Custom { resource: &self.schema.resource, list_kind: &self.list_kind, version: self.schema.version() }
+    pub(crate) fn published(&self) -> CustomResourceVersion<'_> {
+        CustomResourceVersion { resource: &self.schema.resource, list_kind: &self.list_kind, version: self.schema.version() }
     }
 
     /// A hash that changes with the schema and the selectable fields.
@@ -67,7 +67,7 @@ impl CustomKind {
     pub(crate) fn apply_current_schema(&self, value: &mut Value, is_own: bool) {
         let is_current = is_own && object_meta::text(value, "resourceVersion").parse::<i64>().is_ok_and(|revision| revision > self.since);
         if let Some(schema) = self.defaults_of(object_meta::api_version(value)) {
-            custom::default(schema, value);
+            custom::apply_defaults(schema, value);
         }
         if self.prunes && !is_current {
             prune(self.node(), value);
@@ -101,7 +101,7 @@ impl CustomKind {
 
     pub(crate) fn default(&self, value: &mut Value) {
         normalize_metadata(value);
-        custom::default(self.schema.written(), value);
+        custom::apply_defaults(self.schema.written(), value);
     }
 
     /// Whether a stored object lacks defaults that its version's current schema has.
@@ -166,7 +166,7 @@ fn describe_type(value: &Value) -> String {
         _ if value.is_i64() => "int64",
         _ => "float64",
     };
-    format!("{} is of the type {name}", printed(value))
+    format!("{} is of the type {name}", format_like_go(value))
 }
 
 /// Builds one handler for each served version of a CRD.
@@ -176,7 +176,7 @@ pub(crate) fn handlers(crd: &Arc<Value>, retirement: &RetirementSignal) -> Vec<A
 
 /// Builds the handler of the storage version, whether it is served or not. Returns `None` if a built-in resource has the same name.
 pub(crate) fn stored_handler(served: &HandlerTable, crd: &Object) -> Option<Arc<ResourceHandler>> {
-    let stored = versions(&crd.shared(), &RetirementSignal::default(), |version| version["storage"] == true).pop();
+    let stored = versions(&crd.shared_value(), &RetirementSignal::default(), |version| version["storage"] == true).pop();
     stored.filter(|handler| !served.any_version(&handler.group, &handler.plural).is_some_and(|served| served.is_builtin()))
 }
 

@@ -4,14 +4,14 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use std::sync::{Arc, LazyLock, OnceLock};
 use tricorn_meta::{FieldError, gvk};
-use tricorn_schema::{Definitions, Node, Resource, Rooted, custom, openapi};
+use tricorn_schema::{Definitions, Resource, RootSchema, SchemaNode, custom, openapi};
 
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
 /// The OpenAPI definitions behind ObjectMeta, which every custom resource refers to.
 static METADATA_TYPES: LazyLock<Map<String, Value>> = LazyLock::new(|| {
     let wanted = |name: &String| name.starts_with("io.k8s.apimachinery.pkg.apis.meta.v1.");
-    openapi::described_definitions().into_iter().filter(|(name, _)| wanted(name)).collect()
+    openapi::definitions_with_descriptions().into_iter().filter(|(name, _)| wanted(name)).collect()
 });
 
 /// [`METADATA_TYPES`], compiled.
@@ -30,7 +30,7 @@ pub(super) struct Schema {
     pub resource: Resource,
     has_defaults: OnceLock<bool>,
     has_large_patterns: OnceLock<bool>,
-    types: OnceLock<Rooted>,
+    types: OnceLock<RootSchema>,
     hash: OnceLock<String>,
 }
 
@@ -74,12 +74,12 @@ impl Schema {
     /// Appends the schema violations of a new object, or of an update of `old`.
     pub fn check(&self, new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
         self.has_large_patterns.get_or_init(|| custom::has_large_patterns(self.written()));
-        custom::Rules::new(self.written()).check_object(new, old, errors);
+        custom::SchemaValidator::new(self.written()).check_object(new, old, errors);
     }
 
     /// The type of objects, for pruning and merging.
-    pub fn node(&self) -> Node<'_> {
-        self.types.get_or_init(|| METADATA.clone().with(&self.resource.definition, &custom::closed(self.definition()))).node()
+    pub fn node(&self) -> SchemaNode<'_> {
+        self.types.get_or_init(|| METADATA.clone().with_root(&self.resource.definition, &custom::close_objects(self.definition()))).node()
     }
 
     /// The schema with `apiVersion`, `kind` and `metadata` added.
@@ -87,7 +87,7 @@ impl Schema {
         let schema = self.written();
         let mut definition =
             if schema.is_object() { schema.clone() } else { json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}) };
-        custom::with_own_fields(&mut definition, &json!({"$ref": format!("#/definitions/{OBJECT_META}")}));
+        custom::add_type_and_object_meta(&mut definition, &json!({"$ref": format!("#/definitions/{OBJECT_META}")}));
         definition
     }
 

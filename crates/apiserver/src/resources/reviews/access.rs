@@ -100,7 +100,7 @@ pub(super) fn rules(authorization: &Authorization, context: &RequestContext, spe
     }
     authorization.require_synced()?;
     let rules = authorization.authorizer.read().rules_for(&context.user, namespace);
-    let pick = |rule: &tricorn_authz::Rule, fields: &[&str]| {
+    let pick = |rule: &tricorn_authz::PolicyRule, fields: &[&str]| {
         let all = serde_json::to_value(rule).unwrap_or_default();
         let mut out = serde_json::Map::new();
         for field in fields {

@@ -8,8 +8,8 @@ use crate::rest::options::WriteParameters;
 use serde_json::Value;
 use std::sync::Arc;
 use tricorn_meta::{Status, gvk};
-use tricorn_patch::{Versioned, Versions, Writer, apply, reset_custom_fields, reset_fields, track_update};
-use tricorn_schema::Node;
+use tricorn_patch::{VersionConverter, VersionedSchema, WriteContext, apply, reset_custom_fields, reset_fields, track_update};
+use tricorn_schema::SchemaNode;
 
 /// The versions of a handler's resource. For custom resources they include unserved ones, whose managers still own their fields.
 struct ServedVersions<'a> {
@@ -17,8 +17,8 @@ struct ServedVersions<'a> {
     all: Arc<HandlerTable>,
 }
 
-impl Versions for ServedVersions<'_> {
-    fn node(&self, api_version: &str) -> Option<Node<'_>> {
+impl VersionConverter for ServedVersions<'_> {
+    fn node(&self, api_version: &str) -> Option<SchemaNode<'_>> {
         match self.handler.custom_kind() {
             Some(kind) => kind.node_in(api_version),
             None => self.all.sibling(self.handler, api_version).map(ResourceHandler::node),
@@ -37,7 +37,7 @@ impl Versions for ServedVersions<'_> {
 
 impl Target<'_> {
     /// Calls `record` with the description of this write's field manager.
-    fn as_writer<T>(&self, parameters: &WriteParameters, record: impl FnOnce(&Writer<'_>) -> T) -> T {
+    fn as_writer<T>(&self, parameters: &WriteParameters, record: impl FnOnce(&WriteContext<'_>) -> T) -> T {
         let handler = self.handler;
         let reset = match handler.is_builtin() {
             true => reset_fields(&handler.plural, self.subresource, handler.has_status()),
@@ -45,7 +45,7 @@ impl Target<'_> {
         };
         let time = object_meta::now().rfc3339();
         let api_version = handler.api_version();
-        record(&Writer {
+        record(&WriteContext {
             manager: &parameters.field_manager,
             api_version: &api_version,
             time: &time,
@@ -64,7 +64,7 @@ impl WritePipeline {
     /// Updates `managedFields` of `new` for a write that is not an apply.
     pub(crate) fn track_managed_fields(&self, target: Target<'_>, old: Option<&Value>, new: &mut Value, parameters: &WriteParameters) {
         let served = self.served(target.handler);
-        let kind = Versioned::new(target.handler.node(), &served);
+        let kind = VersionedSchema::new(target.handler.node(), &served);
         target.as_writer(parameters, |writer| {
             let is_request_version = |value: &Value| object_meta::api_version(value) == writer.api_version;
             if is_request_version(new) && old.is_none_or(is_request_version) {
@@ -90,7 +90,7 @@ impl WritePipeline {
         parameters: &WriteParameters,
     ) -> Result<Value, Status> {
         let served = self.served(target.handler);
-        let kind = Versioned::new(target.handler.node(), &served);
+        let kind = VersionedSchema::new(target.handler.node(), &served);
         let mut new = target.as_writer(parameters, |writer| apply(kind, live, configuration, writer, parameters.force))?;
         if let Some(kind) = target.handler.custom_kind() {
             kind.prune_applied(&mut new);

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use tricorn_admission::Operation;
 use tricorn_meta::json::list;
 use tricorn_meta::{Status, StatusDetails, Timestamp};
-use tricorn_registry::{Object, Step};
+use tricorn_registry::{Object, UpdateAction};
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
@@ -65,16 +65,16 @@ pub(crate) fn delete_object<'a>(
         let change = |old: Arc<Object>| async move {
             check_preconditions(target, &old, parameters)?;
             let mut request = Admission::request(context, target, Operation::Delete, parameters.dry_run);
-            request.old_object = Some(old.shared());
+            request.old_object = Some(old.shared_value());
             pipeline.admission.mutate(&mut request).await?;
             pipeline.admission.validate(context, &mut request).await?;
             let step = match plan(handler, &handler.with_current_schema(old.value()), parameters) {
-                Step::Delete => pipeline.allocator.delete_step(target, &old).await?,
+                UpdateAction::Delete => pipeline.allocator.delete_step(target, &old).await?,
                 // A full store rejects the write that marks the pod, and may stay full for as long as such pods exist.
-                Step::Put(marked)
+                UpdateAction::Put(marked)
                     if is_pod(handler) && object_meta::is_removable(&marked) && pipeline.storage.registry.store().is_full() =>
                 {
-                    Step::Delete
+                    UpdateAction::Delete
                 }
                 step => step,
             };
@@ -82,7 +82,8 @@ pub(crate) fn delete_object<'a>(
             Ok(step)
         };
         let options = context.write_options(parameters.dry_run);
-        let mut object = pipeline.storage.registry.update(&handler.stored, target.namespace, target.name, options, change).await?;
+        let mut object =
+            pipeline.storage.registry.guaranteed_update(&handler.stored, target.namespace, target.name, options, change).await?;
         // An IPAddress may have been replaced instead of deleted. Respond with the one that the client deleted.
         if let Some(last) = last.lock().take().filter(|last| last.uid() != object.uid()) {
             object = last;
@@ -107,10 +108,10 @@ async fn remove_marked_pod(
     let uid = marked.uid();
     let change = |current: Arc<Object>| async move {
         let may_go = current.uid() == uid && object_meta::is_removable(&current.excerpt(object_meta::DELETION_FIELDS));
-        Ok(if may_go { Step::Delete } else { Step::Keep })
+        Ok(if may_go { UpdateAction::Delete } else { UpdateAction::Keep })
     };
     let options = context.write_options(false);
-    match pipeline.storage.registry.update(&target.handler.stored, target.namespace, target.name, options, change).await {
+    match pipeline.storage.registry.guaranteed_update(&target.handler.stored, target.namespace, target.name, options, change).await {
         Ok(last) if last.uid() == uid => Ok(last),
         Err(err) if !err.is_not_found() => Err(err),
         // Another request has removed it.
@@ -140,30 +141,30 @@ fn check_preconditions(target: Target<'_>, old: &Object, parameters: &DeletePara
 }
 
 /// Decides what a deletion does to the current object.
-fn plan(handler: &ResourceHandler, old: &Value, parameters: &DeleteParameters) -> Step {
+fn plan(handler: &ResourceHandler, old: &Value, parameters: &DeleteParameters) -> UpdateAction {
     let terminating = object_meta::is_terminating(old);
     let before = object_meta::finalizers(old);
     let finalizers = finalizers(&before, propagation(handler, &before, parameters));
     let has_contents = is_namespace(handler) && !list(old, "spec.finalizers").is_empty();
     match terminating {
-        true if has_contents => return Step::Keep,
-        false if has_contents => return Step::Put(mark_for_cleanup(old, finalizers)),
+        true if has_contents => return UpdateAction::Keep,
+        false if has_contents => return UpdateAction::Put(mark_for_cleanup(old, finalizers)),
         false if is_definition(handler) => {
             let cleanup = (!before.iter().any(|name| name == CLEANUP_FINALIZER)).then(|| CLEANUP_FINALIZER.to_owned());
             let mut new = mark_for_cleanup(old, before.into_iter().chain(cleanup).collect());
             mark_terminating(&mut new);
-            return Step::Put(new);
+            return UpdateAction::Put(new);
         }
         _ => {}
     }
-    let Some(grace) = grace_seconds(handler, old, parameters) else { return Step::Keep };
+    let Some(grace) = grace_seconds(handler, old, parameters) else { return UpdateAction::Keep };
     // A pod is always marked first, even without a grace period, so that watchers see its deletion timestamp.
     if grace == 0 && finalizers.is_empty() && (terminating || !is_pod(handler)) {
-        return Step::Delete;
+        return UpdateAction::Delete;
     }
     let shorter = old["metadata"]["deletionGracePeriodSeconds"].as_i64().is_none_or(|left| grace < left);
     if terminating && !shorter && finalizers == before {
-        return Step::Keep;
+        return UpdateAction::Keep;
     }
     let mut new = old.clone();
     object_meta::set_finalizers(&mut new, finalizers);
@@ -176,7 +177,7 @@ fn plan(handler: &ResourceHandler, old: &Value, parameters: &DeleteParameters) -
             object_meta::bump_generation(&mut new);
         }
     }
-    Step::Put(new)
+    UpdateAction::Put(new)
 }
 
 /// Marks a namespace or CRD whose contents must be deleted first. These have no grace period.

@@ -11,7 +11,7 @@ use crate::rest::selectors;
 use futures::StreamExt;
 use std::sync::{Arc, OnceLock};
 use tricorn_meta::Status;
-use tricorn_registry::{ListQuery, Object, Paged};
+use tricorn_registry::{ListOutcome, ListQuery, Object};
 
 /// This many objects are deleted at a time.
 const MAX_CONCURRENT_DELETES: usize = 16;
@@ -34,8 +34,8 @@ pub(crate) async fn serve(
         predicate: selectors::predicate(context, handler)?,
     };
     let listing = match pipeline.storage.registry.list(&handler.stored, &query).await? {
-        Paged::Page(listing) => listing,
-        Paged::Expired { message, .. } => return Err(Status::expired(message)),
+        ListOutcome::Page(listing) => listing,
+        ListOutcome::Expired { message, .. } => return Err(Status::expired(message)),
     };
     let (parameters, first_error) = (&parameters, &OnceLock::new());
     // After an error, start no new deletions but finish the running ones, some of which take several writes.

@@ -8,7 +8,7 @@ use crate::rest::options::ListParameters;
 use crate::rest::selectors;
 use std::sync::Arc;
 use tricorn_meta::Status;
-use tricorn_registry::{ListQuery, Paged, Registry};
+use tricorn_registry::{ListOutcome, ListQuery, Registry};
 
 pub(crate) async fn serve(registry: &Registry, context: &RequestContext, handler: &Arc<ResourceHandler>) -> HandlerResult {
     let parameters = ListParameters::parse(&context.query, false)?;
@@ -21,8 +21,8 @@ pub(crate) async fn serve(registry: &Registry, context: &RequestContext, handler
         predicate: selectors::predicate(context, handler)?,
     };
     match registry.list(&handler.stored, &query).await? {
-        Paged::Page(listing) => respond::list(context, handler, listing),
-        Paged::Expired { message, token } => {
+        ListOutcome::Page(listing) => respond::list(context, handler, listing),
+        ListOutcome::Expired { message, token } => {
             let err = Status::expired(message);
             let mut body = err.to_json();
             body["metadata"]["continue"] = token.into();

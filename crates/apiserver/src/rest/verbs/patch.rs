@@ -12,11 +12,11 @@ use crate::rest::pipeline::field_validation::{read, report_field_errors, unknown
 use crate::rest::pipeline::{ManagedFields, Write, WritePipeline};
 use http::StatusCode;
 use serde_json::Value;
-use tricorn_meta::json::printed;
+use tricorn_meta::json::format_like_go;
 use tricorn_meta::{FieldError, FieldPath, GroupVersionKind, Status};
 use tricorn_patch::{json_patch, merge_patch, strategic_merge};
 use tricorn_registry::Object;
-use tricorn_schema::{Mismatch, Node};
+use tricorn_schema::{SchemaNode, TypeMismatch};
 
 /// The media types that a patch may have.
 const JSON_PATCH: &str = "application/json-patch+json";
@@ -99,11 +99,11 @@ impl Patch {
 
     /// The error for a patch whose result cannot be decoded. As upstream, it quotes a strategic patch itself, and the patched object for
     /// the other types.
-    pub(crate) fn refused(&self, node: Node<'_>, mut before: Value, wrong: Option<Mismatch>, mut why: String) -> Status {
+    pub(crate) fn refused(&self, node: SchemaNode<'_>, mut before: Value, wrong: Option<TypeMismatch>, mut why: String) -> Status {
         let served_form = match self {
             Self::Strategic(patch) => {
                 why = wrong.map_or(why, |wrong| wrong.conversion);
-                printed(patch)
+                format_like_go(patch)
             }
             _ => match self.change(node, &mut before) {
                 Ok(()) => before.to_string(),
@@ -114,7 +114,7 @@ impl Patch {
     }
 
     /// Applies the patch to an object with the schema `node`. Server-side apply also needs field ownership and is not handled here.
-    pub(crate) fn change(&self, node: Node<'_>, value: &mut Value) -> Result<(), Status> {
+    pub(crate) fn change(&self, node: SchemaNode<'_>, value: &mut Value) -> Result<(), Status> {
         match self {
             // Go serializes an empty patch as null.
             Self::Json(Value::Null) | Self::Strategic(Value::Null) => Ok(()),

@@ -59,7 +59,7 @@ impl Watches {
         loop {
             store.leader_lost(NO_LEADER_GRACE).await;
             self.watching.load().cancel();
-            if store.leadership().wait_for(|now| now.is_in_touch()).await.is_err() {
+            if store.leadership().wait_for(|now| now.is_receiving_updates()).await.is_err() {
                 return;
             }
             self.watching.store(Arc::new(self.stop.child_token()));
@@ -237,7 +237,7 @@ impl WatchStream {
                 return Some(WatchUpdate::Event(event));
             }
             if let Some(last) = self.last_revision()
-                && (self.watch.await_cache(last).await.is_err() || self.watch.seen() >= last)
+                && (self.watch.wait_for_cache(last).await.is_err() || self.watch.delivered_revision() >= last)
             {
                 return None;
             }
@@ -260,7 +260,7 @@ impl WatchStream {
                 },
                 _ = self.ticks.tick() => {
                     // The progress notification serves the next tick. This one reports the revision known so far.
-                    self.watch.want_progress();
+                    self.watch.request_progress();
                     if let Some(bookmark) = self.bookmark() {
                         return Some(bookmark);
                     }
@@ -281,7 +281,7 @@ impl WatchStream {
 
     /// A bookmark, if the client accepts them and the revision has advanced.
     fn bookmark(&mut self) -> Option<WatchUpdate> {
-        let revision = self.watch.seen();
+        let revision = self.watch.delivered_revision();
         let has_advanced = self.bookmarks && revision > self.last_sent_revision;
         self.last_sent_revision = revision;
         has_advanced.then_some(WatchUpdate::Bookmark { revision, initial_end: false })

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
-use tricorn_client::scheduling::{matches_demands, untolerated};
+use tricorn_client::scheduling::{find_untolerated_taint, matches_node_affinity};
 
 use crate::apps::deployment::resolve_int_or_percent;
 use crate::apps::history::REVISION_HASH_LABEL;
@@ -96,11 +96,11 @@ pub(super) fn target_node(pod: &Pod) -> Option<String> {
 /// Returns whether the pod should be scheduled to the node, and whether it may keep running there.
 fn node_eligibility(pod: &Pod, node: &Node) -> (bool, bool) {
     let named = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).filter(|name| !name.is_empty());
-    if named.is_some_and(|named| Some(named) != node.metadata.name.as_deref()) || !matches_demands(pod, node) {
+    if named.is_some_and(|named| Some(named) != node.metadata.name.as_deref()) || !matches_node_affinity(pod, node) {
         return (false, false);
     }
-    let should_run = untolerated(node, pod, &["NoSchedule", "NoExecute"]).is_none();
-    let should_continue_running = untolerated(node, pod, &["NoExecute"]).is_none();
+    let should_run = find_untolerated_taint(node, pod, &["NoSchedule", "NoExecute"]).is_none();
+    let should_continue_running = find_untolerated_taint(node, pod, &["NoExecute"]).is_none();
     (should_run, should_continue_running)
 }
 

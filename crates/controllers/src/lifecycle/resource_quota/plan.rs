@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{ResourceQuota, ResourceQuotaStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use serde_json::Value;
 use tricorn_meta::{Quantity, Timestamp};
-use tricorn_schema::usage::{Amounts, add, counted_in, matches, overdue_at, usage};
+use tricorn_schema::usage::{ResourceList, add, grace_period_end, matches_scopes, resource_for_quota_name, usage};
 
 /// The objects of one resource in the quota's namespace.
 pub(super) enum Inventory {
@@ -30,7 +30,7 @@ pub(super) struct Recount {
 /// The resources (group and plural) that the quota limits.
 pub(super) fn resources(quota: &ResourceQuota) -> Vec<(&str, &str)> {
     let hard = quota.spec.iter().flat_map(|spec| spec.hard.iter().flatten());
-    let mut all: Vec<_> = hard.filter_map(|(name, _)| counted_in(name)).collect();
+    let mut all: Vec<_> = hard.filter_map(|(name, _)| resource_for_quota_name(name)).collect();
     all.sort_unstable();
     all.dedup();
     all
@@ -41,19 +41,19 @@ pub(super) fn recount(quota: &ResourceQuota, inventory: &BTreeMap<(&str, &str), 
     let hard = quota.spec.as_ref().and_then(|spec| spec.hard.clone()).unwrap_or_default();
     let known = quota.status.as_ref().and_then(|status| status.used.clone()).unwrap_or_default();
     let as_json = serde_json::to_value(quota).unwrap_or_default();
-    let mut sums = Amounts::new();
+    let mut sums = ResourceList::new();
     let mut next = None;
     for ((group, plural), inventory) in inventory {
         match inventory {
             Inventory::Objects(objects) => {
-                for object in objects.iter().filter(|object| matches(&as_json, group, plural, object)) {
+                for object in objects.iter().filter(|object| matches_scopes(&as_json, group, plural, object)) {
                     add(&mut sums, &usage(group, plural, object, Some(now)));
-                    let ends = overdue_at(object).filter(|at| (*group, *plural) == ("", "pods") && *at >= now);
+                    let ends = grace_period_end(object).filter(|at| (*group, *plural) == ("", "pods") && *at >= now);
                     next = [next, ends].into_iter().flatten().min();
                 }
             }
             // A scoped quota matches only resources whose objects are read in full.
-            Inventory::Number(number) if matches(&as_json, group, plural, &Value::Null) => {
+            Inventory::Number(number) if matches_scopes(&as_json, group, plural, &Value::Null) => {
                 for name in usage(group, plural, &Value::Object(Default::default()), None).into_keys() {
                     sums.insert(name, Quantity::from_integer(i64::try_from(*number).unwrap_or(i64::MAX)));
                 }
@@ -62,7 +62,9 @@ pub(super) fn recount(quota: &ResourceQuota, inventory: &BTreeMap<(&str, &str), 
         }
     }
     let is_known = |name: &str| {
-        counted_in(name).and_then(|resource| inventory.get(&resource)).is_some_and(|inventory| !matches!(inventory, Inventory::Unknown))
+        resource_for_quota_name(name)
+            .and_then(|resource| inventory.get(&resource))
+            .is_some_and(|inventory| !matches!(inventory, Inventory::Unknown))
     };
     let mut used = BTreeMap::new();
     for name in hard.keys() {

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tonic::Status;
 use tricorn_proto::etcdserverpb::watch_create_request::FilterType;
 use tricorn_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
-use tricorn_store::{Events, Pacing, WatchMessage, WatchOptions, WatchStream, Watcher};
+use tricorn_store::{EventCoalescer, Events, WatchMessage, WatchOptions, WatchStream, Watcher};
 
 use super::Work;
 use super::ready_queue::ReadyQueue;
@@ -35,7 +35,7 @@ struct OpenWatch {
     /// Puts the watch into the ready queue.
     waker: Waker,
     /// Allocated at the first event.
-    pacing: Option<Box<Pacing>>,
+    pacing: Option<Box<EventCoalescer>>,
     /// The start revision. The client may have received everything before it from another member.
     start: i64,
     /// The bytes charged to the watch budget.
@@ -220,12 +220,15 @@ impl Session {
         }
         let Poll::Ready(first) = first else { return Ok(()) };
         let awaited = self.round.as_ref().filter(|_| watch.awaits_progress).map(|round| round.since);
-        let (revision, events, other) = batch_events(first.into_iter().chain(from_fn(|| watch.watcher.at_hand())), awaited);
+        let (revision, events, other) = batch_events(first.into_iter().chain(from_fn(|| watch.watcher.try_next())), awaited);
         if !events.is_empty() {
             watch.is_idle = false;
             // No rate limit while catching up: history is batched already, and the stream's other watches wait for this one to finish.
             if !is_catching_up {
-                watch.pacing.get_or_insert_with(|| Box::new(Pacing::new(MIN_SEND_INTERVAL))).sent(events.len(), watch.watcher.audience());
+                watch
+                    .pacing
+                    .get_or_insert_with(|| Box::new(EventCoalescer::new(MIN_SEND_INTERVAL)))
+                    .sent(events.len(), watch.watcher.fan_out());
             }
             let fragment = watch.fragment.then(|| self.context.config.max_message_bytes());
             self.sent_revision = self.sent_revision.max(revision);

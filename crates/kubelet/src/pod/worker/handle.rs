@@ -31,7 +31,7 @@ impl WorkerHandle {
         let work = move || Worker::new(context.clone(), receiver.clone(), signals.clone()).run();
         // Restarted after a panic: a pod without a worker would be taken for an orphan and terminated.
         let task = tokio::spawn(async move {
-            stop.run_until_cancelled(tricorn_client::persist(task_name, stop.clone(), work)).await;
+            stop.run_until_cancelled(tricorn_client::restart_on_panic(task_name, stop.clone(), work)).await;
         });
         Self { pods, wake, pending_exits, removed_from_api, task }
     }

@@ -3,7 +3,7 @@ use serde_json::json;
 
 fn errors_for(schema: Value, value: Value) -> Vec<String> {
     let mut errors = Vec::new();
-    Rules::new(&schema).check_value(&value, &FieldPath::new("spec"), &mut errors);
+    SchemaValidator::new(&schema).check_value(&value, &FieldPath::new("spec"), &mut errors);
     errors.iter().map(ToString::to_string).collect()
 }
 
@@ -89,7 +89,7 @@ fn unchanged_invalid_values_are_ratcheted() {
         "plain": {"type": "array", "items": {"type": "integer", "maximum": 5}},
         "tags": {"type": "array", "x-kubernetes-list-type": "set"},
     }}}});
-    let rules = Rules::new(&schema);
+    let rules = SchemaValidator::new(&schema);
     let old = json!({"spec": {"color": "blue", "parts": [{"name": "a", "size": 9}], "tags": ["x", "x"]}});
     for (spec, expected) in [
         (json!({"color": "blue", "n": 1}), Vec::new()),

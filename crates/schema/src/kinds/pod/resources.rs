@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use serde_json::Value;
-use tricorn_meta::field::beginning;
+use tricorn_meta::field::truncate_to_bytes;
 use tricorn_meta::{FieldError, Quantity, names};
 
 use crate::usage::containers_total;
@@ -173,7 +173,7 @@ fn validate_claims(list: &Field<'_>, claims: &BTreeSet<&str>, errors: &mut Error
         seen.insert((name, request));
         if !claims.contains(&name) {
             let mut error = FieldError::not_found(&item.path, name);
-            let known: Vec<&str> = claims.iter().map(|name| beginning(name, 63)).take(MAX_CLAIMS_LISTED).collect();
+            let known: Vec<&str> = claims.iter().map(|name| truncate_to_bytes(name, 63)).take(MAX_CLAIMS_LISTED).collect();
             let rest = if known.is_empty() { " which is empty".to_owned() } else { format!(": {}", known.join(", ")) };
             error.detail = format!("must be one of the names in pod.spec.resourceClaims{rest}");
             errors.push(error);

@@ -27,7 +27,7 @@ const ITEMS_MAX: usize = 10_000;
 
 /// Validates a pod spec. `pod` is the Pod's name, or `None` for a template.
 pub(super) fn validate(spec: &Field<'_>, pod: Option<&str>, errors: &mut ErrorList) {
-    if tricorn_meta::json::items_in(spec.value) > ITEMS_MAX {
+    if tricorn_meta::json::count_list_objects(spec.value) > ITEMS_MAX {
         spec.forbidden(&format!("may not have more than {ITEMS_MAX} objects in all its lists together"), errors);
     }
     let grace = spec.get("terminationGracePeriodSeconds");

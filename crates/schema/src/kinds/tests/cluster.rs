@@ -139,7 +139,7 @@ fn pod_template_generation() {
     let old = templates.prepared(&json!({}));
     for (change, expected) in [(json!({"metadata": {"labels": {"a": "b"}}}), 1), (json!({"template": {"spec": {"hostname": "h"}}}), 2)] {
         let mut new = merged(old.clone(), &change);
-        count_generation("", "PodTemplate", &mut new, &old, true);
+        update_generation("", "PodTemplate", &mut new, &old, true);
         assert_eq!(new["metadata"]["generation"], expected, "{change}");
     }
 }
@@ -277,8 +277,9 @@ fn events_of_both_apis() {
 fn csr_conditions_get_timestamps() {
     let condition = |status: &str| json!({"status": {"conditions": [{"type": "Approved", "status": status}]}});
     let (mut first, early, late) = (condition("True"), Timestamp::from_seconds(0), Timestamp::from_seconds(60));
-    let date =
-        |new: &mut Value, old: &Value, current| date("certificates.k8s.io", "CertificateSigningRequest", new, old, "approval", current);
+    let date = |new: &mut Value, old: &Value, current| {
+        set_timestamps("certificates.k8s.io", "CertificateSigningRequest", new, old, "approval", current)
+    };
     date(&mut first, &json!({}), early);
     let times = |of: &Value| ["lastUpdateTime", "lastTransitionTime"].map(|key| of["status"]["conditions"][0][key].clone());
     assert_eq!(times(&first), ["1970-01-01T00:00:00Z", "1970-01-01T00:00:00Z"]);
@@ -294,7 +295,7 @@ fn device_taint_keeps_its_time_added() {
     let [first, reported, current] = ["2020-01-01T00:00:00Z", "2021-01-01T00:00:00Z", "2022-01-01T00:00:00Z"];
     let dated = |taints: Value, old: &Value, current| {
         let mut slice = json!({"spec": {"devices": [{"name": "d", "taints": taints}]}});
-        date("resource.k8s.io", "ResourceSlice", &mut slice, old, "", Timestamp::parse(current).unwrap());
+        set_timestamps("resource.k8s.io", "ResourceSlice", &mut slice, old, "", Timestamp::parse(current).unwrap());
         slice
     };
     let old = dated(json!([{"key": "a"}]), &Value::Null, first);

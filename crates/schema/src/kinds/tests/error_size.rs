@@ -1,7 +1,7 @@
 //! Tests that errors and warnings grow at most linearly with the object. Otherwise a 3 MB request could make the server write gigabytes.
 
 use super::*;
-use crate::{Kind, Node, catalog};
+use crate::{SchemaNode, ValueType, catalog};
 
 /// How the items of a list differ from each other.
 #[derive(Clone, Copy, Debug)]
@@ -24,7 +24,7 @@ struct Generator {
 
 impl Generator {
     /// A value for position `index` of its list. Only the first item has nested lists and maps, so the size is linear in the length.
-    fn value(&mut self, node: Node<'_>, index: usize, depth: usize) -> Option<Value> {
+    fn value(&mut self, node: SchemaNode<'_>, index: usize, depth: usize) -> Option<Value> {
         self.made += 1;
         let mark = match self.items {
             Items::Identical => 1,
@@ -32,24 +32,26 @@ impl Generator {
             Items::Unrelated | Items::LongStrings => self.made,
         };
         let (is_rich, is_wordy) = (index == 0 && depth < self.levels, matches!(self.items, Items::LongStrings));
-        Some(match (node.kind(), node.items(), node.additional()) {
-            (Kind::Array, Some(item), _) if is_rich => (0..self.length).filter_map(|index| self.value(item, index, depth + 1)).collect(),
-            (Kind::Object, _, Some(entry)) if is_rich => {
+        Some(match (node.kind(), node.items(), node.additional_properties()) {
+            (ValueType::Array, Some(item), _) if is_rich => {
+                (0..self.length).filter_map(|index| self.value(item, index, depth + 1)).collect()
+            }
+            (ValueType::Object, _, Some(entry)) if is_rich => {
                 (0..self.length).filter_map(|index| Some((format!("n{}", index + 1), self.value(entry, index, depth + 1)?))).collect()
             }
-            (Kind::Object, _, None) if depth < self.levels => {
+            (ValueType::Object, _, None) if depth < self.levels => {
                 // Later items only get their top-level fields.
                 let below = if index == 0 { depth + 1 } else { (depth + 1).max(self.levels - 1) };
                 let names = node.field_names().filter(|name| *name != "managedFields");
                 names.filter_map(|name| Some((name, self.value(node.field(name)?, index, below)?))).collect()
             }
-            (Kind::String, ..) if node.format().is_none() && is_wordy && index == 0 => {
+            (ValueType::String, ..) if node.format().is_none() && is_wordy && index == 0 => {
                 format!("n{mark}{}", "x".repeat(self.length * 50)).into()
             }
-            (Kind::Boolean, ..) if is_wordy => true.into(),
-            (Kind::String, ..) if node.format().is_none() => format!("n{mark}").into(),
-            (Kind::Integer | Kind::IntOrString, ..) => mark.into(),
-            (Kind::Quantity, ..) => mark.to_string().into(),
+            (ValueType::Boolean, ..) if is_wordy => true.into(),
+            (ValueType::String, ..) if node.format().is_none() => format!("n{mark}").into(),
+            (ValueType::Integer | ValueType::IntOrString, ..) => mark.into(),
+            (ValueType::Quantity, ..) => mark.to_string().into(),
             _ => return None,
         })
     }
@@ -62,7 +64,7 @@ fn error_bytes_per_input_byte(resource: &crate::Resource, items: Items, length: 
     let levels = if kind == "CustomResourceDefinition" { 7 } else { 12 };
     let made = |items| {
         let mut object = Generator { length, levels, items, made: 0 }.value(resource.schema().unwrap(), 0, 0).unwrap();
-        crate::defaults::default(group, kind, &mut object);
+        crate::defaults::apply_defaults(group, kind, &mut object);
         object
     };
     let (new, old) = (made(items), made(Items::Distinct));

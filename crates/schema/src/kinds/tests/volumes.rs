@@ -89,7 +89,7 @@ fn volume_records_its_phase_transition_time() {
     const SINCE: &str = "lastPhaseTransitionTime";
     let (made, current, errors_for) = ("2026-01-01T00:00:00Z", "2026-01-01T00:00:09Z", "2026-01-01T00:00:05Z");
     let mut old = persistent().prepared(&json!({}));
-    date("", "PersistentVolume", &mut old, &Value::Null, "", Timestamp::parse(made).unwrap());
+    set_timestamps("", "PersistentVolume", &mut old, &Value::Null, "", Timestamp::parse(made).unwrap());
     assert_eq!(old["status"], json!({"phase": "Pending", SINCE: made}));
     for (status, expected) in [
         (json!({"phase": "Available"}), current),
@@ -100,7 +100,7 @@ fn volume_records_its_phase_transition_time() {
     ] {
         let mut new = old.clone();
         new["status"] = status.clone();
-        date("", "PersistentVolume", &mut new, &old, "status", Timestamp::parse(current).unwrap());
+        set_timestamps("", "PersistentVolume", &mut new, &old, "status", Timestamp::parse(current).unwrap());
         assert_eq!(new["status"][SINCE], expected, "{status}");
     }
 }
@@ -351,7 +351,7 @@ fn csi_driver_generation_starts_with_its_first_change() {
     let mut old = Fixture::new("storage.k8s.io", "CSIDriver", false, json!({"spec": {}})).prepared(&json!({}));
     for (republishes, generation) in [(false, Value::Null), (true, json!(1)), (true, json!(1)), (false, json!(2))] {
         let mut new = merged(old.clone(), &json!({"spec": {"requiresRepublish": republishes}}));
-        count_generation("storage.k8s.io", "CSIDriver", &mut new, &old, true);
+        update_generation("storage.k8s.io", "CSIDriver", &mut new, &old, true);
         assert_eq!(new["metadata"]["generation"], generation);
         old = new;
     }

@@ -1,6 +1,6 @@
 //! Warnings for overlapping file paths in a volume, where one file overwrites another or the mount fails.
 
-use tricorn_meta::field::beginning;
+use tricorn_meta::field::truncate_to_bytes;
 
 use super::Warnings;
 use crate::validation::Field;
@@ -14,7 +14,7 @@ const MAX_QUOTED_BYTES: usize = 512;
 /// Warns about overlapping paths in each volume.
 pub(super) fn warn_overlapping(volumes: &Field<'_>, warnings: &mut Warnings) {
     for volume in volumes.items() {
-        let name = beginning(volume.get("name").text(), MAX_QUOTED_BYTES);
+        let name = truncate_to_bytes(volume.get("name").text(), MAX_QUOTED_BYTES);
         for (key, what, named) in
             [("configMap", "ConfigMap", "name"), ("secret", "Secret", "secretName"), ("downwardAPI", "DownwardAPI", "")]
         {
@@ -31,7 +31,7 @@ pub(super) fn warn_overlapping(volumes: &Field<'_>, warnings: &mut Warnings) {
 
 /// Names a source in a warning: `Secret "s"`, or just its type if it has no name.
 fn source_title(what: &str, name: &str, named: &str) -> String {
-    if named.is_empty() { what.to_owned() } else { format!("{what} {:?}", beginning(name, MAX_QUOTED_BYTES)) }
+    if named.is_empty() { what.to_owned() } else { format!("{what} {:?}", truncate_to_bytes(name, MAX_QUOTED_BYTES)) }
 }
 
 /// The paths of a source's items.
@@ -84,7 +84,7 @@ fn warn_collisions(paths: &[&str], title: &str, warnings: &mut Warnings) {
             .iter()
             .find(|other| !path.is_empty() && !other.is_empty() && (**other == path || below(other, path) || below(path, other)));
         if let Some(other) = hit.filter(|_| warnings.len() < MAX_WARNINGS) {
-            let [path, other] = [path, other].map(|path| beginning(path, MAX_QUOTED_BYTES));
+            let [path, other] = [path, other].map(|path| truncate_to_bytes(path, MAX_QUOTED_BYTES));
             let text = format!("{title}: overlapping paths: {path:?} with {other:?}");
             if !warnings.contains(&text) {
                 warnings.push(text);

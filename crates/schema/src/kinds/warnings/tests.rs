@@ -1,4 +1,4 @@
-use super::{early_warnings, warnings};
+use super::{warnings, warnings_before_prepare};
 use serde_json::{Value, json};
 use tricorn_meta::json::set;
 
@@ -144,11 +144,11 @@ fn app_armor_annotation_without_a_field_gets_a_warning() {
     ] {
         let containers = json!([{"name": "c", "securityContext": of_container}, {"name": "d"}]);
         let pod = json!({"metadata": {"annotations": {KEY: annotation}}, "spec": {"securityContext": of_pod, "containers": containers}});
-        assert_eq!(early_warnings("", "Pod", &pod), if expected { reported.clone() } else { vec![] }, "{pod}");
+        assert_eq!(warnings_before_prepare("", "Pod", &pod), if expected { reported.clone() } else { vec![] }, "{pod}");
     }
     let windows =
         json!({"metadata": {"annotations": {KEY: "nonsense"}}, "spec": {"os": {"name": "windows"}, "containers": [{"name": "c"}]}});
-    assert!(early_warnings("", "Pod", &windows).is_empty());
+    assert!(warnings_before_prepare("", "Pod", &windows).is_empty());
 }
 
 #[test]

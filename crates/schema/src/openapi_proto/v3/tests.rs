@@ -444,7 +444,7 @@ fn decode(bytes: &[u8]) -> Value {
 
 #[test]
 fn every_built_in_document_is_the_same_in_protobuf() {
-    let definitions = crate::openapi::described_definitions();
+    let definitions = crate::openapi::definitions_with_descriptions();
     let catalog = crate::catalog();
     for root in crate::openapi::v3_roots(catalog.resources()) {
         let document = crate::openapi::v3(&root, &definitions, catalog.resources(), &[]);

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
 use std::io;
-use tricorn_mvcc::{Machine, Pending, Place, check_range, names_keys};
+use tricorn_mvcc::{LogPosition, Machine, PendingWrites, check_range, is_valid_permission};
 use tricorn_proto::etcdserverpb::alarm_request::AlarmAction;
 use tricorn_proto::etcdserverpb::compare::CompareTarget;
 use tricorn_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, TxnRequest, request_op};
@@ -19,7 +19,7 @@ use tricorn_proto::takeover::internal_raft_request::Request as Theirs;
 use tricorn_proto::takeover::{Entry, InternalRaftRequest, OfVersion2};
 
 /// A command and its position in the log.
-pub(super) type Request = (Place, Command);
+pub(super) type Request = (LogPosition, Command);
 
 /// The command in an entry, if it changes keys, leases, alarms, users or roles.
 pub(super) fn request(entry: &Entry) -> io::Result<Option<Request>> {
@@ -33,7 +33,7 @@ pub(super) fn request(entry: &Entry) -> io::Result<Option<Request>> {
     let is_authorized_at_apply = matches!(op, Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::LeaseRevoke(_) | Op::Auth(_));
     let header = header.unwrap_or_default();
     let caller = is_authorized_at_apply.then_some(Caller { user: header.username, revision: header.auth_revision });
-    Ok(Some((Place { term: entry.term, index: entry.index }, Command { caller, op: Some(op), ..Command::default() })))
+    Ok(Some((LogPosition { term: entry.term, index: entry.index }, Command { caller, op: Some(op), ..Command::default() })))
 }
 
 /// Whether an entry sets a client's key of API version 2.
@@ -83,7 +83,9 @@ fn has_invalid_field(op: &Op) -> bool {
     }
     match op {
         Op::Txn(txn) => has_unknown(txn),
-        Op::Auth(AuthCommand { op: Some(AuthOp::RoleGrantPermission(grant)) }) => grant.perm.as_ref().is_some_and(|perm| !names_keys(perm)),
+        Op::Auth(AuthCommand { op: Some(AuthOp::RoleGrantPermission(grant)) }) => {
+            grant.perm.as_ref().is_some_and(|perm| !is_valid_permission(perm))
+        }
         _ => false,
     }
 }
@@ -131,13 +133,13 @@ fn hashed(mut command: Command) -> io::Result<Command> {
 pub(super) fn apply(engine: &dyn Engine, alarms: &[AlarmMember], requests: &[Request]) -> io::Result<i64> {
     let raised = alarms.iter().map(|&AlarmMember { member_id, alarm }| {
         let op = Some(Op::Alarm(AlarmRequest { action: AlarmAction::Activate.into(), member_id, alarm }));
-        (Place { term: 0, index: 0 }, Command { op, ..Command::default() })
+        (LogPosition { term: 0, index: 0 }, Command { op, ..Command::default() })
     });
     let mut machine = Machine::load(engine.view()?.as_ref())?;
     for (place, command) in raised.chain(requests.iter().cloned()) {
         let view = engine.view()?;
-        let mut pending = Pending::new(view.as_ref());
-        if let Some(error) = machine.apply(&mut pending, &hashed(command)?, place).answer.err().filter(tricorn_mvcc::Error::is_local) {
+        let mut pending = PendingWrites::new(view.as_ref());
+        if let Some(error) = machine.apply(&mut pending, &hashed(command)?, place).result.err().filter(tricorn_mvcc::Error::is_local) {
             return Err(io::Error::other(format!("apply entry {}: {error}", place.index)));
         }
         pending.store(|changes| engine.write(changes, false))?;
@@ -183,8 +185,9 @@ mod tests {
             (vec![&reversed], "", false, false, true),
         ] {
             let caller = Some(Caller { user: user.into(), revision: 1 });
-            let request =
-                |op: &&Op| (Place { term: 1, index: 1 }, Command { caller: caller.clone(), op: Some((*op).clone()), ..Command::default() });
+            let request = |op: &&Op| {
+                (LogPosition { term: 1, index: 1 }, Command { caller: caller.clone(), op: Some((*op).clone()), ..Command::default() })
+            };
             assert_eq!(is_any_ambiguous(&Vec::from_iter(ops.iter().map(request)), was_on, has_nospace), is_ambiguous, "{user}: {ops:?}");
         }
     }

@@ -5,7 +5,7 @@ use super::recovery::load;
 use super::*;
 use crate::data_dir::LOG_ENGINE;
 use crate::engine::Disk;
-use crate::engine::delete_scheduler::Trash;
+use crate::engine::delete_scheduler::DeleteScheduler;
 use crate::engine::{MemoryDisk, Purpose};
 use crate::runtime::failure::Failure;
 use crate::types::{Proposal, log_id};
@@ -19,7 +19,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
 fn open(dir: &Path) -> Arc<dyn Engine> {
-    Arc::new(Wal::open(&dir.join("raft"), Arc::new(Trash::new())).unwrap())
+    Arc::new(Wal::open(&dir.join("raft"), Arc::new(DeleteScheduler::new())).unwrap())
 }
 
 /// A log that is purged up to entry 9 and has these entries, each a third of the cache's size.

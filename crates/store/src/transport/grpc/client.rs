@@ -79,7 +79,7 @@ impl GrpcTransport {
 }
 
 impl Transport for GrpcTransport {
-    fn belongs_to(&self, cluster_id: u64) {
+    fn set_cluster_id(&self, cluster_id: u64) {
         if let Some(id_header) = id_header(cluster_id) {
             // A member's cluster never changes while it runs.
             let _before = self.cluster.set(id_header);
@@ -107,7 +107,7 @@ impl Transport for GrpcTransport {
         })
     }
 
-    fn stay_within_reach(&self, member: u64, urls: &[String]) {
+    fn offer_reverse_connection(&self, member: u64, urls: &[String]) {
         let dialer = self.dialer.clone();
         self.reverse.offer(member, urls, move |url| dialer.clone().connect(url));
     }
@@ -247,14 +247,14 @@ fn failed(status: &Status) -> LinkError {
         unsent |= error.is::<tonic::ConnectError>();
         cause = error.source();
     }
-    LinkError { unsent, late: status.code() == Code::DeadlineExceeded, reason: status.message().to_owned() }
+    LinkError { unsent, timed_out: status.code() == Code::DeadlineExceeded, reason: status.message().to_owned() }
 }
 
 impl GrpcLink {
     fn client(&self) -> LinkResult<Client> {
         let url_index = self.url_index.load(Ordering::Relaxed);
         let client = self.clients.get(url_index % self.clients.len().max(1));
-        client.cloned().ok_or_else(|| LinkError { unsent: true, late: false, reason: "the member has no usable peer URL".into() })
+        client.cloned().ok_or_else(|| LinkError { unsent: true, timed_out: false, reason: "the member has no usable peer URL".into() })
     }
 
     /// Awaits a call. After a failure, later calls may use the next URL.

@@ -177,7 +177,7 @@ impl Engine for FaultyEngine {
         self.engine.view()
     }
 
-    fn glance(&self) -> io::Result<Box<dyn View + '_>> {
+    fn cached_view(&self) -> io::Result<Box<dyn View + '_>> {
         if self.reads.fault.lock().is_some() { Err(io::ErrorKind::WouldBlock.into()) } else { self.engine.view() }
     }
 

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 use tricorn_bench::api::{self, ApiArgs, ApiLoad, ApiReport};
 use tricorn_bench::compare::{self, Comparison};
-use tricorn_bench::{EtcdCluster, KubeApiserver, Steps, peak_bytes};
+use tricorn_bench::{EtcdCluster, KubeApiserver, ProgressFn, peak_rss_bytes};
 use tricorn_testbed::{Cluster, ClusterConfig, Mode, Silent, status};
 
 use super::current_exe;
@@ -29,7 +29,7 @@ pub enum ApiResults {
 }
 
 /// Measures Tricorn, and kube-apiserver if one is given.
-pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<ApiResults> {
+pub async fn run(args: &Args, dir: &Path, progress: ProgressFn<'_>) -> Result<ApiResults> {
     progress("starting the API servers");
     let config = ClusterConfig { mode: Mode::Loopback, workers: 0, api_port: 0, ..ClusterConfig::new(dir.join("api"), current_exe()?) };
     let cluster = Cluster::start(config, &Silent).await?;
@@ -38,7 +38,7 @@ pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<ApiResu
     measured
 }
 
-async fn measure(args: &Args, cluster: &Cluster, dir: &Path, progress: Steps<'_>) -> Result<ApiResults> {
+async fn measure(args: &Args, cluster: &Cluster, dir: &Path, progress: ProgressFn<'_>) -> Result<ApiResults> {
     let hosts = status(cluster.file()).await?.hosts;
     let pids: Vec<u32> = hosts.iter().filter_map(|host| u32::try_from(host.pid?).ok()).collect();
     let at =
@@ -53,7 +53,7 @@ async fn measure(args: &Args, cluster: &Cluster, dir: &Path, progress: Steps<'_>
     let theirs = loads(args.objects, upstream.kubeconfig(), upstream.pid().into_iter().chain(store.pids).collect());
     let loads = compare::between_apis(&ours, &theirs, args.rounds, progress).await?;
     let peak = |pids: &[u32]| {
-        let peaks: Option<Vec<u64>> = pids.iter().copied().map(peak_bytes).collect();
+        let peaks: Option<Vec<u64>> = pids.iter().copied().map(peak_rss_bytes).collect();
         peaks.and_then(|peaks| peaks.into_iter().max()).context("a server has exited")
     };
     Ok(ApiResults::Compared { loads, peak_bytes: [peak(&pids)?, peak(upstream.pid().as_slice())?] })

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use serde::Serialize;
-use tricorn_bench::{Crowd, EtcdCluster, Steps};
+use tricorn_bench::{EtcdCluster, IdleClients, ProgressFn};
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -31,11 +31,11 @@ struct Row {
 }
 
 /// Measures each kind of client on a new member.
-pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<ClientMemoryResults> {
+pub async fn run(args: &Args, dir: &Path, progress: ProgressFn<'_>) -> Result<ClientMemoryResults> {
     crate::process::open_files::raise_limit();
     let binary = super::current_exe()?;
     let mut rows = Vec::new();
-    for (kind, default_count, name) in Crowd::ALL {
+    for (kind, default_count, name) in IdleClients::ALL {
         let mut row = Row { clients: name, count: default_count * usize::from(args.percent) / 100, rss_bytes: [0; 2] };
         for ((side, program, action), bytes) in
             [("ours", &binary, &["etcd"][..]), ("etcd", &args.etcd, &[])].into_iter().zip(&mut row.rss_bytes)

@@ -12,7 +12,7 @@ use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 use tricorn_bench::compare::Comparison;
 use tricorn_bench::dns::{self, DnsServer, Figures};
-use tricorn_bench::{Measurement, Steps, report};
+use tricorn_bench::{Measurement, ProgressFn, report};
 use tricorn_client::{Informers, Recorder};
 use tricorn_dns::DnsConfig;
 use tricorn_testbed::{Cluster, ClusterConfig, Mode, Silent};
@@ -60,7 +60,7 @@ impl DnsResults {
 }
 
 /// Starts one server, and measures with each number of Services.
-pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<DnsResults> {
+pub async fn run(args: &Args, dir: &Path, progress: ProgressFn<'_>) -> Result<DnsResults> {
     progress("starting the API server");
     let defaults = ClusterConfig::new(dir.join("dns"), current_exe()?);
     let cluster = Cluster::start(ClusterConfig { mode: Mode::Loopback, servers: 1, workers: 0, api_port: 0, ..defaults }, &Silent).await?;
@@ -69,7 +69,7 @@ pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<DnsResu
     measured
 }
 
-async fn measure(args: &Args, kubeconfig: &Path, dir: &Path, progress: Steps<'_>) -> Result<DnsResults> {
+async fn measure(args: &Args, kubeconfig: &Path, dir: &Path, progress: ProgressFn<'_>) -> Result<DnsResults> {
     let (mut addresses, mut alone, mut pairs) = (Vec::new(), Vec::new(), Vec::new());
     for count in args.services.iter().map(|count| usize::from(*count)).collect::<std::collections::BTreeSet<_>>() {
         progress(&format!("creating {count} Services"));
@@ -83,7 +83,7 @@ async fn measure(args: &Args, kubeconfig: &Path, dir: &Path, progress: Steps<'_>
         let peer = args.coredns.as_ref().map(|program| DnsServer::coredns(program, kubeconfig, dir)).transpose()?;
         match dns::measure((ours, peer), &addresses, Duration::from_secs(args.duration), args.rounds, progress).await? {
             Figures::Alone(measured) => alone.extend(measured),
-            Figures::Beside(measured) => pairs.extend(measured),
+            Figures::Compared(measured) => pairs.extend(measured),
         }
     }
     Ok(if pairs.is_empty() {

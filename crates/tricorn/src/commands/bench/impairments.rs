@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use serde::Serialize;
 use tricorn_bench::kv::Load;
-use tricorn_bench::{EtcdCluster, Handicap, Measurement, Steps, Workload};
+use tricorn_bench::{EtcdCluster, Impairment, Measurement, ProgressFn, Workload};
 
 use super::stores::{MEMBERS, default_load};
 
@@ -38,7 +38,7 @@ pub struct ImpairmentResults(Vec<Row>);
 #[derive(Serialize)]
 struct Row {
     #[serde(flatten)]
-    handicap: Handicap,
+    handicap: Impairment,
     workload: &'static str,
     at: &'static str,
     /// Ours and etcd's.
@@ -46,21 +46,21 @@ struct Row {
 }
 
 /// Writes and reads with each of these round trips between members.
-pub async fn distance(round_trips_ms: &[u64], args: &Args, dir: &Path, progress: Steps<'_>) -> Result<ImpairmentResults> {
-    let handicaps = round_trips_ms.iter().copied().map(Handicap::RoundTripMs);
+pub async fn distance(round_trips_ms: &[u64], args: &Args, dir: &Path, progress: ProgressFn<'_>) -> Result<ImpairmentResults> {
+    let handicaps = round_trips_ms.iter().copied().map(Impairment::RoundTripMs);
     Box::pin(run(handicaps, [Workload::Put, Workload::Range], args, dir, progress)).await
 }
 
 /// Writes and reads with each of these rates of packet loss between members.
-pub async fn losses(percents: &[u8], args: &Args, dir: &Path, progress: Steps<'_>) -> Result<ImpairmentResults> {
-    let handicaps = percents.iter().copied().map(Handicap::LossPercent);
+pub async fn losses(percents: &[u8], args: &Args, dir: &Path, progress: ProgressFn<'_>) -> Result<ImpairmentResults> {
+    let handicaps = percents.iter().copied().map(Impairment::LossPercent);
     Box::pin(run(handicaps, [Workload::Put, Workload::Range], args, dir, progress)).await
 }
 
 /// Writes, and reads mixed with writes, with each of these fsync delays. Pure reads do not fsync.
-pub async fn disks(syncs_ms: &[u64], args: &Args, dir: &Path, progress: Steps<'_>) -> Result<ImpairmentResults> {
+pub async fn disks(syncs_ms: &[u64], args: &Args, dir: &Path, progress: ProgressFn<'_>) -> Result<ImpairmentResults> {
     find_strace()?;
-    let handicaps = syncs_ms.iter().copied().map(Handicap::SyncMs);
+    let handicaps = syncs_ms.iter().copied().map(Impairment::SyncMs);
     Box::pin(run(handicaps, [Workload::Put, Workload::Mixed], args, dir, progress)).await
 }
 
@@ -72,11 +72,11 @@ pub fn find_strace() -> Result<()> {
 
 /// Measures each impairment on a new cluster, one side after the other.
 async fn run(
-    handicaps: impl Iterator<Item = Handicap>,
+    handicaps: impl Iterator<Item = Impairment>,
     workloads: [Workload; 2],
     args: &Args,
     dir: &Path,
-    progress: Steps<'_>,
+    progress: ProgressFn<'_>,
 ) -> Result<ImpairmentResults> {
     let binary = super::current_exe()?;
     let load = Load { clients: CLIENTS, keys: 64, rate: Some(RATE), ..default_load(args.duration) };
@@ -101,11 +101,11 @@ async fn run(
     Ok(ImpairmentResults(rows))
 }
 
-fn name(handicap: Handicap) -> String {
+fn name(handicap: Impairment) -> String {
     match handicap {
-        Handicap::RoundTripMs(ms) => format!("members {ms} ms apart"),
-        Handicap::SyncMs(ms) => format!("fsync {ms} ms slower"),
-        Handicap::LossPercent(percent) => format!("{percent}% of packets lost"),
+        Impairment::RoundTripMs(ms) => format!("members {ms} ms apart"),
+        Impairment::SyncMs(ms) => format!("fsync {ms} ms slower"),
+        Impairment::LossPercent(percent) => format!("{percent}% of packets lost"),
     }
 }
 

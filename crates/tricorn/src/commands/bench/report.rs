@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, DeleteParams, ListParams, ObjectMeta, PostParams};
 use serde::Serialize;
-use tricorn_bench::Steps;
+use tricorn_bench::ProgressFn;
 use tricorn_bench::failover::first_write;
 use tricorn_testbed::{Cluster, ClusterConfig, Role, Silent, is_root, kill, start, status};
 
@@ -91,7 +91,7 @@ impl Report {
 }
 
 /// Measures everything.
-pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Report> {
+pub async fn run(args: &Args, dir: &Path, progress: ProgressFn<'_>) -> Result<Report> {
     if !is_root() {
         bail!("the report needs root, because its hosts are network namespaces: run it with sudo");
     }
@@ -122,7 +122,7 @@ pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<Report>
 
 type Measured = (f64, Vec<u64>, Vec<u64>, Vec<f64>);
 
-async fn measure(args: &Args, cluster: &Cluster, progress: Steps<'_>) -> Result<Measured> {
+async fn measure(args: &Args, cluster: &Cluster, progress: ProgressFn<'_>) -> Result<Measured> {
     progress("idle");
     tokio::time::sleep(IDLE_TIME).await;
     let seen = status(cluster.file()).await?;

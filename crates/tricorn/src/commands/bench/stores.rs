@@ -6,10 +6,10 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde::Serialize;
 use tricorn_bench::compare::{self, Comparison};
-use tricorn_bench::failover::{self, Loss};
+use tricorn_bench::failover::{self, LeaderFailure};
 use tricorn_bench::kv::Load;
-use tricorn_bench::tail_latency::{self, Calm};
-use tricorn_bench::{EtcdCluster, Steps, Workload, at_share};
+use tricorn_bench::tail_latency::{self, TailLatencyReport};
+use tricorn_bench::{EtcdCluster, ProgressFn, Workload};
 
 use super::client_memory::{self, ClientMemoryResults};
 use super::impairments::{self, ImpairmentResults, LOSSES_PERCENT, ROUND_TRIPS_MS, SYNCS_MS};
@@ -34,7 +34,7 @@ pub struct StoreResults {
     first_write_after_silence_ms: [Vec<f64>; 2],
     /// Tail latency during maintenance, ours and etcd's.
     #[serde(rename = "calm")]
-    tail_latency: [Calm; 2],
+    tail_latency: [TailLatencyReport; 2],
     /// Memory with many clients.
     #[serde(rename = "crowds")]
     client_memory: ClientMemoryResults,
@@ -47,7 +47,7 @@ pub struct StoreResults {
 }
 
 /// Measures both.
-pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<StoreResults> {
+pub async fn run(args: &Args, dir: &Path, progress: ProgressFn<'_>) -> Result<StoreResults> {
     // Fail early: strace is first used many minutes into the run.
     impairments::find_strace()?;
     let binary = super::current_exe()?;
@@ -63,7 +63,7 @@ pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<StoreRe
         progress(&format!("{name}: latency during maintenance"));
         tail_latencies.push(tail_latency::run(&mut cluster, STEADY_LOAD).await.with_context(|| name)?);
         progress(&format!("{name}: killing the leader {0} times, and pausing it {0} times", args.store_kills));
-        for (loss, times) in [(Loss::Process, &mut first_write_ms), (Loss::Silence, &mut first_write_after_silence_ms)] {
+        for (loss, times) in [(LeaderFailure::Killed, &mut first_write_ms), (LeaderFailure::Paused, &mut first_write_after_silence_ms)] {
             times[number] = failover::first_writes(&mut cluster, loss, args.store_kills).await.with_context(|| name)?;
         }
     }
@@ -167,5 +167,5 @@ impl StoreResults {
 pub fn percentile(values: &[f64], share: f64) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
-    at_share(&sorted, share).unwrap_or_default()
+    tricorn_bench::percentile(&sorted, share).unwrap_or_default()
 }

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use serde::Serialize;
 use tricorn_bench::EtcdCluster;
-use tricorn_bench::Steps;
-use tricorn_bench::tail_latency::{self, Calm, EvenLoad};
+use tricorn_bench::ProgressFn;
+use tricorn_bench::tail_latency::{self, SteadyLoad, TailLatencyReport};
 
 use super::stores::MEMBERS;
 
 /// The steady write load, and the data that the store holds at the start.
-pub const STEADY_LOAD: EvenLoad = EvenLoad { rate: 300, keys: 50_000, versions: 5, value_bytes: 512 };
+pub const STEADY_LOAD: SteadyLoad = SteadyLoad { rate: 300, keys: 50_000, versions: 5, value_bytes: 512 };
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -32,11 +32,11 @@ pub struct TailLatencyResults(Vec<Run>);
 struct Run {
     side: &'static str,
     #[serde(flatten)]
-    latency: Calm,
+    latency: TailLatencyReport,
 }
 
 /// Runs all rounds.
-pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<TailLatencyResults> {
+pub async fn run(args: &Args, dir: &Path, progress: ProgressFn<'_>) -> Result<TailLatencyResults> {
     let binary = super::current_exe()?;
     let sides = [Some(("ours", &binary, &["etcd"][..])), args.etcd.as_ref().map(|etcd| ("etcd", etcd, &[][..]))];
     let mut runs = Vec::new();
@@ -48,7 +48,7 @@ pub async fn run(args: &Args, dir: &Path, progress: Steps<'_>) -> Result<TailLat
             runs.push(Run { side, latency: tail_latency::run(&mut cluster, STEADY_LOAD).await.context(side)? });
         }
         progress(&format!("no store: plain fsyncs, round {round} of {}", args.rounds));
-        runs.push(Run { side: "none", latency: tail_latency::bare(dir, STEADY_LOAD).await? });
+        runs.push(Run { side: "none", latency: tail_latency::run_fsync_baseline(dir, STEADY_LOAD).await? });
     }
     Ok(TailLatencyResults(runs))
 }
@@ -61,8 +61,8 @@ impl TailLatencyResults {
 }
 
 /// A table with one row for each phase of each run.
-pub fn table<'a>(runs: impl Iterator<Item = (&'a str, &'a Calm)>) -> String {
-    let EvenLoad { rate, keys, versions, value_bytes } = STEADY_LOAD;
+pub fn table<'a>(runs: impl Iterator<Item = (&'a str, &'a TailLatencyReport)>) -> String {
+    let SteadyLoad { rate, keys, versions, value_bytes } = STEADY_LOAD;
     let mut text = format!("{rate} puts a second of {value_bytes} bytes, {keys} keys of {versions} versions; p99 of each second, ms\n");
     text += "phase                 side    worst p99   times baseline    took s   errors\n";
     for (side, latency) in runs {
@@ -70,7 +70,7 @@ pub fn table<'a>(runs: impl Iterator<Item = (&'a str, &'a Calm)>) -> String {
             let _ = writeln!(
                 text,
                 "{:<20} {side:>5} {:>12.1} {:>16.1}x {:>8.1} {:>8}",
-                phase.name, phase.worst_p99_ms, phase.times_the_usual, phase.seconds, phase.errors
+                phase.name, phase.worst_p99_ms, phase.slowdown, phase.seconds, phase.errors
             );
         }
     }

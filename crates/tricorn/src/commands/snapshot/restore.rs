@@ -87,7 +87,7 @@ impl Args {
             // bump.
             bail!("--bump-revision needs --mark-compacted, so that watchers notice that the history has changed");
         }
-        if Store::takes_over(dir) {
+        if Store::needs_takeover(dir) {
             bail!("{} is not empty, it has the data of an etcd; restore into a fresh directory", dir.display());
         }
         let wal_path = wal_dir::from_flag(&std::path::absolute(dir)?, self.wal_dir.as_deref())?;

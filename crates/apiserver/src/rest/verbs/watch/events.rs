@@ -49,7 +49,7 @@ impl EventEncoder {
             batch.events.iter().try_for_each(|event| self.event(event, &mut out))?;
             Ok::<Bytes, Status>(out.into())
         };
-        batch.written(&format, write).ok()
+        batch.serialized(&format, write).ok()
     }
 
     /// Appends the event for a change.
@@ -82,7 +82,7 @@ impl EventEncoder {
 
     fn object(&mut self, kind: ChangeKind, object: &Object, out: &mut Vec<u8>) -> Result<(), Status> {
         if matches!(self.format.view, View::Table(..)) {
-            return self.value(kind.as_str(), &object.glance(), out);
+            return self.value(kind.as_str(), &object.parse_uncached(), out);
         }
         let item = encode::item(&self.handler, self.format, object)?;
         encode::event(self.format.encoding, kind.as_str(), &self.type_meta, &item, out);

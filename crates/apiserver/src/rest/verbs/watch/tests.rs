@@ -176,7 +176,7 @@ async fn a_bookmark_reports_progress_beyond_the_last_event() {
         .server
         .storage
         .registry
-        .watch(&handler.stored, Some("default"), tricorn_registry::Version::Any, Predicate::all())
+        .watch(&handler.stored, Some("default"), tricorn_registry::Freshness::Any, Predicate::all())
         .await
         .unwrap();
     let mut watch_stream = WatchStream {
