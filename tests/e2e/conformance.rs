@@ -6,7 +6,7 @@
 mod api;
 mod case;
 mod discovery;
-mod gaps;
+mod known_failures;
 mod resource;
 mod samples;
 mod scenarios;
@@ -56,14 +56,14 @@ async fn the_api_server_conforms() {
     let is_gone = |id: &&String| id.contains(&chosen) && kinds.iter().all(|kind| kind.id() != **id);
     failures.extend(samples.keys().filter(is_gone).map(|id| format!("{id}: samples.yaml has it, and discovery does not")));
     failures.sort();
-    let (known, mut failures): (Vec<String>, Vec<String>) = failures.into_iter().partition(|failure| gaps::of(failure).is_some());
+    let (known, mut failures): (Vec<String>, Vec<String>) = failures.into_iter().partition(|failure| known_failures::of(failure).is_some());
     for failure in &known {
-        let reason = gaps::of(failure).map(|at| gaps::GAPS[at].2).unwrap_or_default();
+        let reason = known_failures::of(failure).map(|at| known_failures::KNOWN_FAILURES[at].2).unwrap_or_default();
         eprintln!("known gap ({reason}): {}", failure.chars().take(120).collect::<String>());
     }
-    for (at, (case, words, _)) in gaps::GAPS.iter().enumerate().filter(|(_, (case, ..))| case.contains(&chosen)) {
-        if !known.iter().any(|failure| gaps::of(failure) == Some(at)) {
-            failures.push(format!("{case}: {words:?} is listed in gaps.rs but no longer fails"));
+    for (at, (case, words, _)) in known_failures::KNOWN_FAILURES.iter().enumerate().filter(|(_, (case, ..))| case.contains(&chosen)) {
+        if !known.iter().any(|failure| known_failures::of(failure) == Some(at)) {
+            failures.push(format!("{case}: {words:?} is listed in known_failures.rs but no longer fails"));
         }
     }
     assert!(failures.is_empty(), "{} conformance checks failed:\n{}", failures.len(), failures.join("\n"));

@@ -93,8 +93,8 @@ impl Forwarder {
                 Err(error) => {
                     let now = Instant::now();
                     *server.failed_at.lock() = Some(now);
-                    if let Some(suppressed) = self.log.admit(now) {
-                        tracing::warn!(server = %server.address, %query, %error, suppressed, "failed to forward a DNS query");
+                    if let Some(unlogged) = self.log.admit(now) {
+                        tracing::warn!(server = %server.address, %query, %error, unlogged, "failed to forward a DNS query");
                     }
                 }
             }

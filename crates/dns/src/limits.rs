@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 /// The least time between two log lines of one kind.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Lets through one log line in each [`LOG_INTERVAL`].
+/// Lets through one log line in each [`LOG_INTERVAL`]. The global log limiter formats a line before it drops it, which costs too much for
+/// each packet of a flood.
 #[derive(Default)]
 pub(crate) struct LogLimiter(Mutex<(Option<Instant>, u64)>);
 

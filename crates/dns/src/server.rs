@@ -215,8 +215,8 @@ impl Server {
     /// Encodes the reply, or else SERVFAIL. Returns whether there is something to send.
     fn encode(&self, request: &Request, reply: &Reply, transport: Transport, buffer: &mut Vec<u8>) -> bool {
         let Err(error) = request.encode(reply, transport, buffer) else { return true };
-        if let Some(suppressed) = self.error_log.admit(Instant::now()) {
-            tracing::warn!(query = %request.query, %error, suppressed, "failed to encode a DNS reply");
+        if let Some(unlogged) = self.error_log.admit(Instant::now()) {
+            tracing::warn!(query = %request.query, %error, unlogged, "failed to encode a DNS reply");
         }
         request.encode(&Reply::empty(ResponseCode::ServFail), transport, buffer).is_ok()
     }
@@ -224,8 +224,8 @@ impl Server {
     /// Other clients get no reply at all, so that the server cannot be used to reflect traffic.
     fn allows(&self, client: IpAddr) -> bool {
         let allowed = self.clients.iter().any(|range| range.contains(&client));
-        if !allowed && let Some(suppressed) = self.client_log.admit(Instant::now()) {
-            tracing::warn!(%client, suppressed, "ignored a DNS client that is neither a pod nor this node");
+        if !allowed && let Some(unlogged) = self.client_log.admit(Instant::now()) {
+            tracing::warn!(%client, unlogged, "ignored a DNS client that is neither a pod nor this node");
         }
         allowed
     }
@@ -233,22 +233,22 @@ impl Server {
     fn acquire(&self, quota: &Quota, client: IpAddr, what: &str) -> Option<Permit> {
         let permit = quota.try_acquire(client);
         if permit.is_none()
-            && let Some(suppressed) = self.overload_log.admit(Instant::now())
+            && let Some(unlogged) = self.overload_log.admit(Instant::now())
         {
-            tracing::warn!(%client, limit = what, suppressed, "refused a DNS client: a limit was reached");
+            tracing::warn!(%client, limit = what, unlogged, "refused a DNS client: a limit was reached");
         }
         permit
     }
 
     fn log_malformed(&self, client: IpAddr, cause: &str) {
-        if let Some(suppressed) = self.malformed_log.admit(Instant::now()) {
-            tracing::warn!(%client, cause, suppressed, "malformed DNS packet");
+        if let Some(unlogged) = self.malformed_log.admit(Instant::now()) {
+            tracing::warn!(%client, cause, unlogged, "malformed DNS packet");
         }
     }
 
     async fn pause_after_receive_error(&self, error: &io::Error) {
-        if let Some(suppressed) = self.error_log.admit(Instant::now()) {
-            tracing::warn!(%error, suppressed, "failed to receive a DNS query");
+        if let Some(unlogged) = self.error_log.admit(Instant::now()) {
+            tracing::warn!(%error, unlogged, "failed to receive a DNS query");
         }
         tokio::time::sleep(ERROR_PAUSE).await;
     }

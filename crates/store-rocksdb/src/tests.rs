@@ -480,9 +480,9 @@ fn memory_only_read_is_correct_or_fails() {
     let (disk, rows) = (RocksDisk::new(dir.path(), RocksOptions::default()), [history_puts(0..1), large(0..1)].concat());
     // Whether a peek, a get and a scan have found a row.
     let finds = |engine: &RocksEngine, Change { table, key, value }: &Change| {
-        let glance = engine.cached_view().unwrap();
-        let scanned = glance.scan(*table, key, None).map(|rows| rows.row().map(|(_, value)| Bytes::copy_from_slice(value)));
-        let found = [engine.peek(*table, key).ok(), glance.get(*table, key).ok(), scanned.ok()];
+        let cached = engine.cached_view().unwrap();
+        let scanned = cached.scan(*table, key, None).map(|rows| rows.row().map(|(_, value)| Bytes::copy_from_slice(value)));
+        let found = [engine.peek(*table, key).ok(), cached.get(*table, key).ok(), scanned.ok()];
         found.map(|found| found.inspect(|found| assert_eq!(found, value)).is_some())
     };
     let engine = open_engine(&disk);

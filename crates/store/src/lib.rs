@@ -64,6 +64,6 @@ pub use types::Member;
 pub use types::members::MemberInfo;
 pub use wal::inspect_log;
 pub use watch::catch_up::WatchStream;
+pub use watch::coalescer::EventCoalescer;
 pub use watch::events::Events;
-pub use watch::pacing::EventCoalescer;
 pub use watch::watcher::{WatchMessage, WatchOptions, Watcher};

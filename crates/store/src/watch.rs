@@ -1,11 +1,11 @@
 //! Watches. The [`hub`] fans applied events out to synced watchers; unsynced ones read history through [`catch_up`].
 
 pub(crate) mod catch_up;
+pub(crate) mod coalescer;
 pub(crate) mod events;
 mod history_cache;
 pub(crate) mod hub;
 mod interval_tree;
-pub(crate) mod pacing;
 mod recent_keys;
 pub(crate) mod watcher;
 

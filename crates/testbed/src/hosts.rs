@@ -62,7 +62,7 @@ impl Hosts {
         created
     }
 
-    /// Like [`Hosts::lay`], for a caller that has locked and cleaned the directory. `open_api` starts the API's local port and returns its
+    /// Like [`Hosts::create`], for a caller that has locked and cleaned the directory. `open_api` starts the API's local port and returns its
     /// URL.
     pub(crate) async fn create_locked<D: Future<Output = Result<String>>>(
         file: &StateFile,

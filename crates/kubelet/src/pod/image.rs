@@ -19,7 +19,7 @@ const ERR_IMAGE_PULL: &str = "ErrImagePull";
 /// The waiting reason between two pulls.
 pub const IMAGE_PULL_BACK_OFF: &str = "ImagePullBackOff";
 /// How long the status shows `ErrImagePull` before it shows the back-off.
-const ERROR_SHOWN: Duration = Duration::from_secs(2);
+const ERROR_DISPLAY_TIME: Duration = Duration::from_secs(2);
 /// How often a waiting container checks whether its image has been imported or its `image` changed.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -119,7 +119,7 @@ pub fn record_failure(sync_state: &mut SyncState, container: &Container, waiting
             sync_state
                 .pulls
                 .insert(container.name.clone(), FailedPull { image: container.image.clone(), backoff, error: waiting.message.clone() });
-            after(ERROR_SHOWN)
+            after(ERROR_DISPLAY_TIME)
         }
         IMAGE_PULL_BACK_OFF => previous.and_then(|failed| failed.blocks_until(container, now)).unwrap_or(now).min(after(RECHECK_INTERVAL)),
         _ => after(RECHECK_INTERVAL),

@@ -29,7 +29,7 @@ pub fn mounts(
             source = subpath::mount_point(pod_dir, &container.name, index);
             subpath::bind(&volume.path, &sub_path, &source).map_err(|error| {
                 let (name, container) = (&mount.name, &container.name);
-                tracing::warn!(pod_dir = %pod_dir.display(), container, volume = name, ?sub_path, %error, "failed to mount a subPath");
+                tracing::warn!(pod_dir = %pod_dir.display(), container, volume = name, sub_path = %sub_path.display(), %error, "failed to mount a subPath");
                 // Other causes could tell the pod's owner what exists on the host.
                 let is_full = matches!(error.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded);
                 let cause = if is_full { format!(": {error}") } else { String::new() };

@@ -142,7 +142,9 @@ impl Takeover<'_> {
                     let can_go_back = last.is_none();
                     tracing::warn!(missing = %missing.join("; "), can_go_back, "waiting until Tricorn runs in place of etcd on all voters");
                 }
-                Action::AwaitState(from) if is_new => tracing::info!(from = group.describe(from), "waiting for the state"),
+                Action::AwaitState(from) if is_new => {
+                    tracing::info!(from = group.describe(from), "waiting for the voter that imports etcd's data to send the state")
+                }
                 Action::AwaitVoters(_) | Action::AwaitState(_) => {}
             }
             tokio::time::sleep(POLL_INTERVAL).await;

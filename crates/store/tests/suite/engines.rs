@@ -113,9 +113,9 @@ fn engine_directories_are_private() {
 async fn low_memory_profile_lowers_the_blob_threshold() {
     use tricorn_proto::etcdserverpb::{PutRequest, RangeRequest};
     use tricorn_store::{Store, StoreConfig};
-    for (is_thrifty, bytes, is_blob) in [(true, 1023, false), (true, 1024, true), (false, 1024, false), (false, 4096, true)] {
+    for (low_memory, bytes, is_blob) in [(true, 1023, false), (true, 1024, true), (false, 1024, false), (false, 4096, true)] {
         let dir = tempfile::tempdir().unwrap();
-        let disk = || RocksDisk::new(dir.path(), RocksOptions { low_memory: is_thrifty, ..RocksOptions::default() });
+        let disk = || RocksDisk::new(dir.path(), RocksOptions { low_memory, ..RocksOptions::default() });
         let store = Store::start(StoreConfig::new("a", disk())).await.unwrap();
         store.leadership().wait_for(|now| now.is_leader).await.unwrap();
         store.put(PutRequest { key: "k".into(), value: vec![7; bytes].into(), ..PutRequest::default() }, None).await.unwrap();
@@ -123,6 +123,6 @@ async fn low_memory_profile_lowers_the_blob_threshold() {
         store.shutdown().await.unwrap();
         drop(store);
         let record = disk().open("state-1", Purpose::State).unwrap().peek(Table::CURRENT, b"k").unwrap().unwrap();
-        assert_eq!((record.len() < bytes, found.kvs[0].value.len()), (is_blob, bytes), "{is_thrifty}");
+        assert_eq!((record.len() < bytes, found.kvs[0].value.len()), (is_blob, bytes), "{low_memory}");
     }
 }

@@ -73,7 +73,7 @@ fn check_ports_are_free(peers: &PeerListen, api_config: &EtcdApiConfig) -> Resul
 /// Serves clients until `stop` is cancelled or the store fails. Without a quorum, status requests and serializable reads still work.
 async fn serve(store: &Store, api_config: EtcdApiConfig, ready_timeout: Duration, stop: &CancellationToken) -> Result<()> {
     tokio::select! {
-        settled = tokio::time::timeout(ready_timeout, store.wait_until_ready()) => if settled.is_err() {
+        ready = tokio::time::timeout(ready_timeout, store.wait_until_ready()) => if ready.is_err() {
             let why = match store.leadership().borrow().leader {
                 None => "there is no leader, so only serializable reads work",
                 Some(_) => "this member serves requests, and will vote and publish its addresses once it has caught up",

@@ -94,8 +94,8 @@ pub async fn scopes(api: &Api, case: &Case) {
     quota("computed", json!({"hard": hard})).await;
     let cpu = json!({"pods": "2", "requests.cpu": "100m", "limits.memory": "1Gi", "requests.example.com/device": "2", "count/deployments.apps": "0"});
     used("pod requests and limits", "computed", cpu.clone()).await;
-    quota("doors", json!({"hard": {"services": "5", "services.nodeports": "5", "services.loadbalancers": "5"}})).await;
-    used("services and their ports", "doors", json!({"services": "1", "services.nodeports": "2", "services.loadbalancers": "1"})).await;
+    quota("services", json!({"hard": {"services": "5", "services.nodeports": "5", "services.loadbalancers": "5"}})).await;
+    used("services and their ports", "services", json!({"services": "1", "services.nodeports": "2", "services.loadbalancers": "1"})).await;
     let gold = "gold.storageclass.storage.k8s.io";
     let (claims, storage) = (format!("{gold}/persistentvolumeclaims"), format!("{gold}/requests.storage"));
     quota("disks", json!({"hard": {"requests.storage": "5Gi", "persistentvolumeclaims": "5", &*claims: "2", &*storage: "1Gi"}})).await;

@@ -35,7 +35,7 @@ struct OpenWatch {
     /// Puts the watch into the ready queue.
     waker: Waker,
     /// Allocated at the first event.
-    pacing: Option<Box<EventCoalescer>>,
+    coalescer: Option<Box<EventCoalescer>>,
     /// The start revision. The client may have received everything before it from another member.
     start: i64,
     /// The bytes charged to the watch budget.
@@ -146,7 +146,7 @@ impl Session {
         let watch = OpenWatch {
             watcher,
             waker: self.ready.waker(Work::Watch(watch_id)),
-            pacing: None,
+            coalescer: None,
             start,
             // Requests are far smaller than 4 GiB.
             bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
@@ -209,7 +209,7 @@ impl Session {
     /// broken stream.
     pub fn serve(&mut self, watch_id: i64) -> Result<(), Status> {
         let Some(watch) = self.watches.get_mut(&watch_id) else { return Ok(()) };
-        if let Some(tick) = watch.pacing.as_ref().and_then(|pacing| pacing.held_until()) {
+        if let Some(tick) = watch.coalescer.as_ref().and_then(|coalescer| coalescer.held_until()) {
             self.ready.push_at(tick, Work::Watch(watch_id));
             return Ok(());
         }
@@ -226,7 +226,7 @@ impl Session {
             // No rate limit while catching up: history is batched already, and the stream's other watches wait for this one to finish.
             if !is_catching_up {
                 watch
-                    .pacing
+                    .coalescer
                     .get_or_insert_with(|| Box::new(EventCoalescer::new(MIN_SEND_INTERVAL)))
                     .sent(events.len(), watch.watcher.fan_out());
             }

@@ -60,14 +60,14 @@ pub struct Flags {
     #[arg(long, env = "TRICORN_CORS_ALLOWED_ORIGINS", value_name = "EXPRESSION", value_delimiter = ',')]
     cors_allowed_origins: Vec<AllowedOrigin>,
     /// Probability, up to 0.02, that an HTTP/2 request gets a GOAWAY, so that clients reconnect and a load balancer can spread them
-    #[arg(long, env = "TRICORN_GOAWAY_CHANCE", value_name = "CHANCE", default_value_t = 0.0, value_parser = chance)]
+    #[arg(long, env = "TRICORN_GOAWAY_CHANCE", value_name = "CHANCE", default_value_t = 0.0, value_parser = probability)]
     goaway_chance: f64,
     /// Beta API versions to serve, such as certificates.k8s.io/v1beta1=true for ClusterTrustBundles. Must be the same on all servers
     #[arg(long, env = "TRICORN_RUNTIME_CONFIG", value_name = "VERSION=BOOL,...")]
     runtime_config: Option<RuntimeConfig>,
 }
 
-fn chance(text: &str) -> Result<f64, String> {
+fn probability(text: &str) -> Result<f64, String> {
     let chance = text.parse().ok().filter(|chance| (0.0..=MAX_GOAWAY_CHANCE).contains(chance));
     chance.ok_or_else(|| format!("expected a number from 0 to {MAX_GOAWAY_CHANCE}, such as 0.001"))
 }

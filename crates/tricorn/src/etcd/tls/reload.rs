@@ -74,7 +74,7 @@ fn watch<T, U>(
                 // This may fail when only one of a certificate and its key has been replaced so far; the next poll retries.
                 Ok(content) => match apply(&target, &content) {
                     Ok(()) => {
-                        tracing::info!(file, "what is new in a file counts for new connections");
+                        tracing::info!(file, "reloaded a TLS file: what is new in a file counts for new connections");
                         current = content;
                     }
                     Err(error) => tracing::warn!(file, %error, "the changed file is not usable; keeping its previous content"),

@@ -125,19 +125,19 @@ mod tests {
     }
 
     /// Simulates events at these times. Returns the size of each response and the longest delay.
-    async fn play(pacing: &mut EventCoalescer, times: impl IntoIterator<Item = u32>) -> (Vec<usize>, Duration) {
+    async fn simulate(coalescer: &mut EventCoalescer, times: impl IntoIterator<Item = u32>) -> (Vec<usize>, Duration) {
         // The epoch may come from another test's paused clock, and lie ahead of this one's.
         tokio::time::sleep_until(*EPOCH).await;
         let started = Instant::now();
         let mut events = times.into_iter().map(|time| started + MS * time).peekable();
         let (mut answers, mut longest) = (Vec::new(), Duration::ZERO);
         while let Some(&first) = events.peek() {
-            pacing.wait().await;
+            coalescer.wait().await;
             tokio::time::advance(first - Instant::now()).await;
             let count = std::iter::from_fn(|| events.next_if(|came| *came <= Instant::now())).count();
             longest = longest.max(first.elapsed());
             answers.push(count);
-            pacing.sent(count, 1);
+            coalescer.sent(count, 1);
         }
         (answers, longest)
     }
@@ -145,19 +145,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_low_rate_is_never_delayed_even_in_bursts() {
         let even = (0..100).map(|event| event * 2);
-        assert_eq!(play(&mut EventCoalescer::new(MS * 8), even).await, (vec![1; 100], Duration::ZERO));
+        assert_eq!(simulate(&mut EventCoalescer::new(MS * 8), even).await, (vec![1; 100], Duration::ZERO));
         let bursts = (0..100).map(|event| event / 10 * 50 + event % 10);
-        assert_eq!(play(&mut EventCoalescer::new(MS * 8), bursts).await, (vec![1; 100], Duration::ZERO));
+        assert_eq!(simulate(&mut EventCoalescer::new(MS * 8), bursts).await, (vec![1; 100], Duration::ZERO));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_busy_stream_gets_one_response_a_tick_and_recovers_quickly() {
-        let mut pacing = EventCoalescer::new(MS * 8);
-        let (answers, longest) = play(&mut pacing, (0..3200).map(|event| event / 4)).await;
+        let mut coalescer = EventCoalescer::new(MS * 8);
+        let (answers, longest) = simulate(&mut coalescer, (0..3200).map(|event| event / 4)).await;
         assert!((100..=110).contains(&answers.len()) && longest <= MS * 9, "{answers:?} {longest:?}");
-        pacing.sent(usize::MAX, 1);
+        coalescer.sent(usize::MAX, 1);
         let slowly = (2..100).map(|event| event * 8);
-        assert_eq!(play(&mut pacing, slowly).await, (vec![1; 98], Duration::ZERO));
+        assert_eq!(simulate(&mut coalescer, slowly).await, (vec![1; 98], Duration::ZERO));
     }
 
     /// A sudden jump to the full interval would make 1,000 watchers see 80 writes a second five times as late as 20.
@@ -165,7 +165,7 @@ mod tests {
     async fn the_delay_grows_with_the_event_rate_and_the_response_rate_does_not() {
         // The undelayed rate is one event in 16 ms.
         for (every, wait, count) in [(16, 0, 1000..1001), (12, 32, 750..950), (6, 32, 490..520), (3, 64, 245..270), (1, 64, 245..270)] {
-            let (answers, longest) = play(&mut EventCoalescer::new(MS * 64), (0..16_000).step_by(every)).await;
+            let (answers, longest) = simulate(&mut EventCoalescer::new(MS * 64), (0..16_000).step_by(every)).await;
             assert!(count.contains(&answers.len()) && longest <= MS * (wait + 1), "{every}: {} {longest:?}", answers.len());
         }
     }
@@ -173,21 +173,21 @@ mod tests {
     #[test]
     fn thousands_of_streams_are_delayed_after_any_event() {
         for (streams, is_held) in [(100, false), (1000, true)] {
-            let mut pacing = EventCoalescer::new(MS * 8);
-            pacing.sent(1, streams);
-            assert_eq!(pacing.held.is_some(), is_held, "{streams}");
+            let mut coalescer = EventCoalescer::new(MS * 8);
+            coalescer.sent(1, streams);
+            assert_eq!(coalescer.held.is_some(), is_held, "{streams}");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_interval_grows_with_the_stream_count_up_to_a_limit() {
         for (streams, longest) in [(0, 8), (10, 8), (50, 16), (100, 32), (1_000_000, 64), (usize::MAX, 64)] {
-            let mut pacing = EventCoalescer::new(MS * 5);
-            pacing.sent(100, streams);
-            pacing.wait().await;
+            let mut coalescer = EventCoalescer::new(MS * 5);
+            coalescer.sent(100, streams);
+            coalescer.wait().await;
             let sent = Instant::now();
-            pacing.sent(100, streams);
-            pacing.wait().await;
+            coalescer.sent(100, streams);
+            coalescer.wait().await;
             assert_eq!(sent.elapsed().as_millis(), longest, "{streams}");
         }
     }
