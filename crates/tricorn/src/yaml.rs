@@ -4,14 +4,15 @@ use anyhow::{Context, Result, bail};
 use serde_json::{Map, Value};
 use serde_saphyr::{DuplicateKeyPolicy, MergeKeyPolicy, NonFiniteFloatPolicy, Options};
 
-/// Parses a file with one document. An empty file, or one with only comments, gives an empty mapping.
+/// Parses a file with one document. An empty file, or one with only comments, gives an empty mapping. A repeated key has its last value.
 pub fn mapping(text: &str) -> Result<Map<String, Value>> {
-    into_mapping(serde_saphyr::from_str_with_options(without_bom(text), options()))
+    into_mapping(serde_saphyr::from_str_with_options(without_bom(text), options(DuplicateKeyPolicy::LastWins)))
 }
 
-/// Like [`mapping`], but ignores all documents after the first.
+/// Like [`mapping`], but ignores all documents after the first, and refuses a repeated key.
 pub fn first_mapping(text: &str) -> Result<Map<String, Value>> {
-    into_mapping(serde_saphyr::iter_from_str_with_options(without_bom(text), options()).next().unwrap_or(Ok(Value::Null)))
+    let options = options(DuplicateKeyPolicy::Error);
+    into_mapping(serde_saphyr::iter_from_str_with_options(without_bom(text), options).next().unwrap_or(Ok(Value::Null)))
 }
 
 /// Formats `value` without folding long lines, so that certificates stay on one line and diffs stay small.
@@ -24,9 +25,9 @@ fn without_bom(text: &str) -> &str {
 }
 
 /// YAML 1.2 scalars, so that a name such as `no` or `007` stays a string. Errors do not quote the file, which may contain a token.
-fn options() -> Options {
+fn options(duplicate_keys: DuplicateKeyPolicy) -> Options {
     serde_saphyr::serde_yaml! {
-        duplicate_keys: DuplicateKeyPolicy::Error,
+        duplicate_keys: duplicate_keys,
         merge_keys: MergeKeyPolicy::Merge,
         non_finite_float_policy: NonFiniteFloatPolicy::AsString,
         with_snippet: false,
@@ -67,9 +68,14 @@ mod tests {
     }
 
     #[test]
+    fn a_key_appended_to_the_file_overrides_the_earlier_one() {
+        assert_eq!(Value::from(mapping("token: old\nname: a\ntoken: new\n").unwrap()), json!({"token": "new", "name": "a"}));
+    }
+
+    #[test]
     fn errors_name_the_line_and_do_not_quote_the_file() {
         for text in ["token: swordfish\nname: a: b\n", "token: swordfish\ntoken: other\n"] {
-            let error = format!("{:#}", mapping(text).unwrap_err());
+            let error = format!("{:#}", first_mapping(text).unwrap_err());
             assert!(error.contains("line 2") && !error.contains("swordfish"), "{error}");
         }
         assert!(mapping("name: a\n---\nname: b\n").is_err());

@@ -130,9 +130,7 @@ impl Takeover<'_> {
                 Action::Fetch(from) => match self.fetch(&from).await {
                     Ok(()) => return Ok(false),
                     Err(why) => {
-                        if is_new {
-                            tracing::warn!(error = %why, "failed to fetch the state; retrying");
-                        }
+                        tracing::warn!(error = %why, "failed to fetch the state; retrying");
                         tokio::time::sleep(FETCH_RETRY_DELAY).await;
                     }
                 },

@@ -53,8 +53,7 @@ pub(crate) async fn retry_blocking<T: Send + 'static>(
                 }
                 return Some(done);
             }
-            Err(error) if !has_failed => tracing::warn!(operation, %error, "disk operation failed; retrying until it succeeds"),
-            Err(_) => {}
+            Err(error) => tracing::warn!(operation, %error, "disk operation failed; retrying until it succeeds"),
         }
         has_failed = true;
         stop.run_until_cancelled(tokio::time::sleep(RETRY_INTERVAL)).await?;
