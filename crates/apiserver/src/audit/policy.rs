@@ -88,7 +88,8 @@ impl Policy {
     /// Parses and validates a policy file.
     pub(super) fn read(text: &str) -> Result<Self, String> {
         // Without a source snippet the error fits on one log line.
-        let options = serde_saphyr::options! { with_snippet: false };
+        let budget = serde_saphyr::budget! { enforce_alias_anchor_ratio: false };
+        let options = serde_saphyr::options! { with_snippet: false, null_as_string: true, budget: budget };
         let policy: Self = serde_saphyr::from_str_with_options(text, options).map_err(|error| error.to_string())?;
         if policy.api_version != "audit.k8s.io/v1" || policy.kind != "Policy" {
             return Err("expected apiVersion audit.k8s.io/v1 and kind Policy".to_owned());
@@ -231,6 +232,7 @@ mod tests {
     fn empty_values_are_empty_lists_and_bare_names_are_strings() {
         let text = "apiVersion: audit.k8s.io/v1\nkind: Policy\nomitStages:\nrules:\n- level: None\n  verbs:\n  resources:\n  - group:\n  namespaces: [no, 123]\n";
         assert_eq!(Policy::read(text).unwrap().rules[0].namespaces, ["no", "123"]);
+        assert_eq!(Policy::read(&text.replace("[no, 123]", "\n  -")).unwrap().rules[0].namespaces, [""]);
         let error = Policy::read(&text.replace("None", "All")).unwrap_err();
         assert!(error.contains("line 5") && !error.contains('\n'), "{error}");
     }

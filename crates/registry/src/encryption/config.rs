@@ -4,7 +4,7 @@ use super::cipher::{self, Cipher};
 use super::kms::Kms;
 use super::{Provider, Rule};
 use base64::Engine;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,27 +33,13 @@ struct ProviderConfiguration {
     aesgcm: Option<KeyList>,
     secretbox: Option<KeyList>,
     kms: Option<KmsConfiguration>,
-    #[serde(default, deserialize_with = "identity_field")]
-    identity: IdentityField,
+    /// Only `identity: {}` selects plaintext. `identity:` without a value is null, and selects nothing.
+    identity: Option<NoFields>,
 }
 
-/// How a provider entry spells `identity`.
-#[derive(Default)]
-enum IdentityField {
-    #[default]
-    Absent,
-    /// `identity:` without a value. It selects the provider if it stands alone, and is ignored next to another one, like any null field.
-    Null,
-    /// `identity: {}`.
-    Empty,
-}
-
-fn identity_field<'de, D: Deserializer<'de>>(deserializer: D) -> Result<IdentityField, D::Error> {
-    #[derive(Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct NoFields {}
-    Ok(Option::<NoFields>::deserialize(deserializer)?.map_or(IdentityField::Null, |_| IdentityField::Empty))
-}
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NoFields {}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -106,7 +92,7 @@ impl Pattern {
 /// Parses a configuration file into rules.
 pub(super) fn parse(text: &str) -> Result<Vec<Rule>, String> {
     // The `serde_yaml!` preset reads a key without a value as an empty list or string.
-    let options = serde_saphyr::serde_yaml! { with_snippet: false };
+    let options = serde_saphyr::serde_yaml! { with_snippet: false, budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false } };
     let file: EncryptionConfiguration =
         serde_saphyr::from_str_with_options(text.trim_start_matches('\u{feff}'), options).map_err(|error| describe_yaml_error(&error))?;
     if file.api_version != "apiserver.config.k8s.io/v1" || file.kind != "EncryptionConfiguration" {
@@ -167,13 +153,12 @@ fn rule(entry: &ResourceConfiguration, before: &[Rule]) -> Result<Rule, String> 
 
 /// Builds one provider for each key of an entry.
 fn providers(config: &ProviderConfiguration) -> Result<Vec<Provider>, String> {
-    use IdentityField::{Absent, Empty, Null};
     match (&config.aescbc, &config.aesgcm, &config.secretbox, &config.kms, &config.identity) {
-        (Some(keys), None, None, None, Absent | Null) => key_providers("aescbc", keys, cipher::aes_cbc, "16, 24 or 32"),
-        (None, Some(keys), None, None, Absent | Null) => key_providers("aesgcm", keys, cipher::aes_gcm, "16, 24 or 32"),
-        (None, None, Some(keys), None, Absent | Null) => key_providers("secretbox", keys, cipher::secretbox, "32"),
-        (None, None, None, Some(plugin), Absent | Null) => Ok(vec![kms_provider(plugin).map_err(|why| format!(".kms.{why}"))?]),
-        (None, None, None, None, Null | Empty) => Ok(vec![Provider::Identity]),
+        (Some(keys), None, None, None, None) => key_providers("aescbc", keys, cipher::aes_cbc, "16, 24 or 32"),
+        (None, Some(keys), None, None, None) => key_providers("aesgcm", keys, cipher::aes_gcm, "16, 24 or 32"),
+        (None, None, Some(keys), None, None) => key_providers("secretbox", keys, cipher::secretbox, "32"),
+        (None, None, None, Some(plugin), None) => Ok(vec![kms_provider(plugin).map_err(|why| format!(".kms.{why}"))?]),
+        (None, None, None, None, Some(_)) => Ok(vec![Provider::Identity]),
         _ => Err(": want exactly one of aescbc, aesgcm, secretbox, kms and `identity: {}`".to_owned()),
     }
 }

@@ -57,7 +57,7 @@ fn yaml(providers: &str) -> String {
 async fn yaml_is_read_as_people_write_it_and_editors_save_it() {
     let secrets = StoredResource::builtin("", "secrets", true);
     for name in ["n", "y", "no", "true", "null", "1", "007", "1.0"] {
-        for identity in ["- identity: {}", "- identity:", "  identity:\n- identity: {}"] {
+        for identity in ["- identity: {}", "  identity:\n- identity: {}"] {
             let text = yaml(&format!("- aesgcm:\n    keys:\n    - name: {name}\n      secret: {SECRET} # comment\n{identity}"));
             for text in [format!("\u{feff}{text}"), format!("\u{feff}# comment\n---\n{text}").replace('\n', "\r\n"), text] {
                 let encryption = Encryption::default();
@@ -86,6 +86,7 @@ async fn errors_never_quote_the_file() {
         ("- aesgcm: {keys: [{name: a, secret: *KEY }]}", "line 6"),
         ("- aesgcm: {keys: [{name: a, secret: \"KEY}]}", "invalid YAML"),
         ("- identity: {KEY}", "unknown field"),
+        ("- identity:", "want exactly one of"),
         ("- identity: {}\n- KEY", "line 7"),
     ] {
         let text = yaml(&providers.replace("KEY", SECRET));

@@ -2,13 +2,13 @@
 //!
 //! This builds the value from parser events. The serde interface reveals neither duplicate keys nor whether a scalar was quoted.
 
-use super::document::{Document, Duplicates, MAX_DUPLICATES, MAX_EXPANDED_SIZE, TooManyItems};
+use super::document::{Document, Duplicates, MAX_DUPLICATES, MAX_EXPANDED_SIZE, MAX_ITEMS, TooManyItems};
 use serde_json::{Map, Value};
 use serde_saphyr::granit_parser::{self, Event, Parser, ScalarStyle, ScanError, StrInput, Tag};
 use std::collections::HashMap;
 use tricorn_meta::json::{MAX_DEPTH, exceeds_depth};
 
-/// The parser does work for every `%TAG` directive at each tag, and copies the directive's text.
+/// The parser copies the text of a `%TAG` directive into every tag that uses it.
 const MAX_DIRECTIVES: usize = 100;
 const MAX_DIRECTIVE_BYTES: usize = 256;
 
@@ -41,7 +41,7 @@ pub(super) fn parse(text: &str) -> Result<Document, YamlError> {
         max_directive_bytes: MAX_DIRECTIVE_BYTES,
     };
     let parser = Parser::new_from_str_with_options(text, options);
-    let mut reader = YamlReader { parser, anchors: HashMap::new(), size: 0, anchored_size: 0, duplicates: Vec::new() };
+    let mut reader = YamlReader { parser, anchors: HashMap::new(), size: 0, items: 0, anchored_size: 0, duplicates: Vec::new() };
     let value = loop {
         match reader.next()?.0 {
             Event::StreamStart { .. } | Event::DocumentStart { .. } => {}
@@ -54,15 +54,17 @@ pub(super) fn parse(text: &str) -> Result<Document, YamlError> {
             }
         }
     };
-    Ok(Document { duplicates: Duplicates { fields: Vec::new(), lines: reader.duplicates }, ..Document::of(value)? })
+    Ok(Document { value, duplicates: Duplicates { fields: Vec::new(), lines: reader.duplicates } })
 }
 
 struct YamlReader<'a> {
     parser: Parser<'a, StrInput<'a>>,
-    /// The value and size of each anchored node, by anchor id.
-    anchors: HashMap<usize, (Value, usize)>,
+    /// The value, size and number of list items of each anchored node, by anchor id.
+    anchors: HashMap<usize, (Value, usize, usize)>,
     /// The size of the document so far, with aliases expanded.
     size: usize,
+    /// The objects in lists so far, with aliases expanded.
+    items: usize,
     /// The size of all copies in `anchors`. Nested anchors copy the same nodes repeatedly.
     anchored_size: usize,
     /// One message for each duplicate key.
@@ -75,6 +77,12 @@ fn grow(size: &mut usize, more: usize) -> Result<(), YamlError> {
     if *size > MAX_EXPANDED_SIZE { Err(YamlError::Invalid("document contains excessive aliasing")) } else { Ok(()) }
 }
 
+/// Adds `more` to a running count of list items, and fails beyond the limit.
+fn count_items(items: &mut usize, more: usize) -> Result<(), TooManyItems> {
+    *items += more;
+    if *items > MAX_ITEMS { Err(TooManyItems) } else { Ok(()) }
+}
+
 impl<'a> YamlReader<'a> {
     /// Returns the next event and its line.
     fn next(&mut self) -> Result<(Event<'a>, usize), YamlError> {
@@ -84,11 +92,12 @@ impl<'a> YamlReader<'a> {
 
     /// Reads the node that begins with `event`. It may nest `depth` levels.
     fn node(&mut self, event: Event<'a>, depth: usize) -> Result<Value, YamlError> {
-        let size_before = self.size;
+        let (size_before, items_before) = (self.size, self.items);
         let (value, anchor_id) = match event {
             Event::Alias { anchor_id, .. } => {
-                let (value, size) = self.anchors.get(&anchor_id).ok_or(YamlError::Invalid("an anchor contains itself"))?;
+                let (value, size, items) = self.anchors.get(&anchor_id).ok_or(YamlError::Invalid("an anchor contains itself"))?;
                 grow(&mut self.size, *size)?;
+                count_items(&mut self.items, *items)?;
                 return if exceeds_depth(value, depth) { Err(TOO_DEEP) } else { Ok(value.clone()) };
             }
             Event::Scalar { value, style, anchor_id, tag, .. } => {
@@ -103,7 +112,7 @@ impl<'a> YamlReader<'a> {
         if anchor_id != 0 {
             let size = self.size - size_before;
             grow(&mut self.anchored_size, size)?;
-            self.anchors.insert(anchor_id, (value.clone(), size));
+            self.anchors.insert(anchor_id, (value.clone(), size, self.items - items_before));
         }
         Ok(value)
     }
@@ -113,7 +122,11 @@ impl<'a> YamlReader<'a> {
         loop {
             match self.next()?.0 {
                 Event::SequenceEnd { .. } => return Ok(Value::Array(items)),
-                event => items.push(self.node(event, depth)?),
+                event => {
+                    let item = self.node(event, depth)?;
+                    count_items(&mut self.items, usize::from(item.is_object()))?;
+                    items.push(item);
+                }
             }
         }
     }
@@ -228,6 +241,13 @@ mod tests {
         ] {
             assert!(parse(&text).is_err(), "{text:.40}");
         }
+    }
+
+    #[test]
+    fn aliased_list_items_are_counted_before_the_rest_is_read() {
+        let text = |aliases| format!("a: &a [{}]\nb: [{}]\nc: {{[x]: 1}}", "{}, ".repeat(1000), "*a, ".repeat(aliases));
+        assert!(matches!(parse(&text(MAX_ITEMS / 1000)), Err(YamlError::TooManyItems(_))));
+        assert!(matches!(parse(&text(MAX_ITEMS / 1000 - 1)), Err(YamlError::Invalid("map keys must be strings"))));
     }
 
     #[test]
