@@ -5,4 +5,5 @@ mod etcd;
 mod store;
 
 pub use client::{AdminClient, KubeconfigArgs};
+pub use etcd::status_error;
 pub use store::StoreTarget;

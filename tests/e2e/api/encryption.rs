@@ -175,7 +175,7 @@ async fn migration_lets_a_crd_drop_its_old_version() {
     create("v2", "new").await;
     assert!(define(&[("v2", true)]).await.unwrap_err().to_string().contains("storedVersions"));
 
-    tricorn(server.kubeconfig(), "storage migrate crown").await.fails(1, &["no stored resource crown", "api-resources"]);
+    tricorn(server.kubeconfig(), "storage migrate crown").await.fails(1, &["unknown stored resource crown", "api-resources"]);
     let all = tricorn(server.kubeconfig(), "storage migrate").await.ok();
     assert!(all.contains("crowns.sea.example: 1 of 2 objects rewritten\n") && all.contains("namespaces: 0 of 4 objects"), "{all}");
     assert!(stored(&mut server.store().await, "/registry/sea.example/crowns/old").await.starts_with(br#"{"apiVersion":"sea.example/v2""#));
@@ -188,7 +188,7 @@ async fn migration_lets_a_crd_drop_its_old_version() {
         request(&client, "GET", "/apis/sea.example/v2", &Value::Null).await.err().ok_or("v2 is still served")
     })
     .await;
-    tricorn(server.kubeconfig(), "storage migrate").await.fails(1, &["crowns.sea.example is served in no version"]);
+    tricorn(server.kubeconfig(), "storage migrate").await.fails(1, &["crowns.sea.example has no served version"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -191,9 +191,9 @@ async fn cluster_keys_are_used_only_with_their_own_data() {
     std::fs::rename(&aside, &file).unwrap();
 
     bring("pki", &data).await;
-    run(binary(), rebuilt.arguments(), &[]).await.fails(1, &["are not those of the cluster in server.json"]);
+    run(binary(), rebuilt.arguments(), &[]).await.fails(1, &["do not belong to the cluster in server.json"]);
     bring("server.json", &data).await;
-    run(binary(), rebuilt.arguments(), &[]).await.fails(1, &["server.json beside it", "tricorn snapshot restore"]);
+    run(binary(), rebuilt.arguments(), &[]).await.fails(1, &["but server.json names cluster", "tricorn snapshot restore"]);
     for _again in 0..3 {
         run(binary(), &["snapshot", "restore", &snapshot, "--data-dir", &data.display().to_string(), "--bump-revision=1000"], &[])
             .await

@@ -251,7 +251,7 @@ async fn joining_server_retries_an_unreachable_cluster() {
     let mut server = spawn(&joining, &log);
     until("the server has tried twice", UP_TIMEOUT, async || {
         let text = std::fs::read_to_string(&log).unwrap();
-        if text.matches("could not join through https://127.0.0.1:1").count() > 1 { Ok(()) } else { Err(text) }
+        if text.matches("failed to join the cluster; retrying server=https://127.0.0.1:1").count() > 1 { Ok(()) } else { Err(text) }
     })
     .await;
     run("kill", &["-TERM", &server.id().unwrap().to_string()], &[]).await.ok();
@@ -275,7 +275,7 @@ async fn server_rejects_a_taken_port_and_a_foreign_directory() {
     let json = r#"{"format":1,"version":"0.1.0","name":"b","cluster_id":"1","founder":true,"settings":{"cluster_cidr":"10.42.0.0/16","service_cidr":"10.43.0.0/16","cluster_dns":"10.43.0.10","cluster_domain":"cluster.local"}}"#;
     std::fs::write(dir.path().join("d/server.json"), json).unwrap();
     let [free] = free_ports();
-    run(binary(), &with(&free), &[]).await.fails(1, &["is that of server b", "--name b"]);
+    run(binary(), &with(&free), &[]).await.fails(1, &["belongs to server b", "--name b"]);
     std::fs::write(dir.path().join("d/server.json"), json.replace(r#""format":1"#, r#""format":99"#)).unwrap();
     run(binary(), &with(&free), &[]).await.fails(1, &["newer than this one"]);
     std::fs::write(dir.path().join("d/server.json"), "{").unwrap();

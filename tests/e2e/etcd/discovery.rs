@@ -108,7 +108,7 @@ async fn members_are_found_through_a_discovery_service() {
 
     // A member that registers twice counts once.
     cluster.start_again(0);
-    cluster.until_logged(0, "waiting for peers from discovery service: 2 more").await;
+    cluster.until_logged(0, "waiting for peers from discovery service missing=2").await;
     cluster.kill(0).await;
     (0..3).for_each(|member| cluster.start_again(member));
     for member in 0..3 {

@@ -34,7 +34,7 @@ async fn controllers_act_within_their_roles_and_report_metrics() {
     // Without its binding a controller can do nothing: it has no other privileges.
     let binding = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings/system:controller:replicaset-controller";
     client.request_text(http::Request::delete(binding).body(Vec::new()).unwrap()).await.unwrap();
-    let refusal = r#"User "system:serviceaccount:kube-system:replicaset-controller" cannot"#;
+    let refusal = r#"User \"system:serviceaccount:kube-system:replicaset-controller\" cannot"#;
     until("the controller is refused", TIMEOUT, async || {
         pods.delete_collection(&Default::default(), &Default::default()).await.unwrap();
         server.log().contains(refusal).then_some(()).ok_or("no refusal in the log")

@@ -268,7 +268,7 @@ fn into_result<T>(response: Result<Response<T>, Status>) -> Result<T> {
 }
 
 /// The server's message, with the detailed reason that Tricorn sends in the metadata.
-fn status_error(status: &Status) -> anyhow::Error {
+pub fn status_error(status: &Status) -> anyhow::Error {
     let reason = status.metadata().get_bin(REASON_METADATA_KEY).and_then(|reason| reason.to_bytes().ok());
     match (reason, std::error::Error::source(status)) {
         (Some(reason), _) => anyhow!("{}: {}", status.message(), String::from_utf8_lossy(&reason)),

@@ -127,7 +127,13 @@ impl ServiceArgs {
             };
             match attempt().await {
                 Ok(outcome) => return outcome.context(prefix),
-                Err(error) => tracing::warn!(endpoint, %error, "request to the discovery service failed; retrying"),
+                Err(error) => {
+                    let error = match error {
+                        etcd_client::Error::GRpcStatus(status) => crate::admin::status_error(&status),
+                        other => other.into(),
+                    };
+                    tracing::warn!(endpoint, %error, "request to the discovery service failed; retrying");
+                }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -26,7 +26,7 @@ pub async fn run(api: &Api, case: &Case) {
         described("Node").starts_with("NodeName indicates in which node this pod is scheduled"),
         described("Node"),
     );
-    case.check("a column's own description", described("Ready").contains("readiness"), described("Ready"));
+    case.check("a column's own description", described("Ready").contains("ready containers"), described("Ready"));
     let cells = &table.body["rows"][0]["cells"];
     case.equal("its cells", json!([cells[0], cells[1], cells[2]]), json!(["p", "0/1", "Pending"]));
     case.check("the list's version", table.version().parse::<i64>().is_ok(), table.version());
