@@ -4,7 +4,7 @@
 //! Requests and responses are etcd's own messages. openraft is used only in this crate, and its types are not exported. RocksDB is in
 //! `tricorn-store-rocksdb`. This crate must not know what the keys mean: no Kubernetes, no client HTTP, no command line.
 //!
-//! Imports between the top-level modules point one way. From the bottom: `mutation`, `error`, `metrics`, `runtime`, `engine`, `wal`,
+//! Imports between the top-level modules point one way. From the bottom: `error`, `metrics`, `runtime`, `engine`, `wal`,
 //! `types`, `config`, `data_dir`, `transport`, `state`, `snapshot`, `watch`, `raft`, `read`, `write`, `lease`, `auth`, `apply`, `cluster`,
 //! `integrity`, `etcd_compat`, `maintenance`, `handler`, `store`.
 
@@ -16,15 +16,11 @@ mod data_dir;
 pub mod engine;
 mod error;
 mod etcd_compat;
-#[cfg(test)]
-mod fixtures;
 mod handler;
 mod integrity;
 mod lease;
 mod maintenance;
 mod metrics;
-mod mutation;
-
 mod raft;
 mod read;
 mod runtime;
@@ -48,11 +44,11 @@ pub use handler::Handler;
 pub use maintenance::backup::SnapshotStream;
 pub use maintenance::restore::{RestoreConfig, inspect, inspect_etcd, is_etcd, put_back, restore, restore_etcd, set_aside};
 pub use metrics::{Counter, Counters, TimingSnapshot};
-#[cfg(feature = "mutations")]
-pub use mutation::{MUTATIONS, Mutation, choose};
 pub use raft::leadership::Leadership;
 pub use runtime::failure::StopReason;
 pub use runtime::host::Host;
+#[cfg(feature = "mutations")]
+pub use runtime::mutation::{MUTATIONS, Mutation, choose};
 pub use snapshot::info::SnapshotInfo;
 pub use store::Store;
 pub use store::status::Status;

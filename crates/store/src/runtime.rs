@@ -2,6 +2,7 @@
 
 pub(crate) mod failure;
 pub(crate) mod host;
+pub(crate) mod mutation;
 pub(crate) mod queue;
 pub(crate) mod ticker;
 pub(crate) mod worker;

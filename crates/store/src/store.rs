@@ -2,6 +2,8 @@
 
 mod auth;
 mod cluster;
+#[cfg(test)]
+pub(crate) mod fixtures;
 mod kv;
 mod lease;
 mod maintenance;
@@ -18,7 +20,6 @@ use crate::lease::manager::LeaseManager;
 use crate::maintenance::backup::Backups;
 use crate::maintenance::space::SpaceManager;
 use crate::metrics::Counters;
-use crate::mutation::{Mutation, active};
 use crate::raft::leadership::Leadership;
 use crate::raft::node::RaftNode;
 use crate::read::linearizable::LinearizableReads;
@@ -26,6 +27,7 @@ use crate::read::own_writes::OwnWrites;
 use crate::read::pool::{ReadKind, ReadPool};
 use crate::runtime::failure::StopReason;
 use crate::runtime::host;
+use crate::runtime::mutation::{Mutation, active};
 use crate::runtime::worker::Worker;
 use crate::state::State;
 use crate::transport::link::Transport;

@@ -10,7 +10,7 @@ use crate::tree::Tree;
 const MODULE_ORDER: &[(&str, &str)] = &[
     (
         "store",
-        "mutation error metrics runtime engine wal types config data_dir transport state snapshot watch raft read write lease auth apply
+        "error metrics runtime engine wal types config data_dir transport state snapshot watch raft read write lease auth apply
          cluster integrity etcd_compat maintenance handler store",
     ),
     (
@@ -20,7 +20,7 @@ const MODULE_ORDER: &[(&str, &str)] = &[
     ),
     ("etcd-api", "error authn budget transport config services metrics http inspect server"),
     ("controllers", "config framework apps auth batch lifecycle network node policy storage"),
-    ("cluster", "error protocol node_names server_file keys tokens backup certificates history join routes"),
+    ("cluster", "protocol error node_names server_file keys tokens backup certificates history join routes"),
     ("tricorn", "version process progress yaml logging admin store agent config_file etcd server commands cli"),
 ];
 

@@ -64,7 +64,7 @@ pub fn damaged(path: &Path, what: &str) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::thread_io_counter;
+    use crate::store::fixtures::thread_io_counter;
 
     #[test]
     fn stepwise_reads_cause_no_readahead() {

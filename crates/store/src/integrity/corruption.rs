@@ -236,7 +236,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::data_dir::current;
-    use crate::fixtures::group;
+    use crate::store::fixtures::group;
     use crate::transport::link::LinkError;
     use crate::{CorruptionChecks, Disk, InitialMember, MemoryDisk, Purpose, Store, StoreConfig};
     use bytes::Bytes;

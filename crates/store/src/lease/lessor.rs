@@ -2,7 +2,7 @@
 //!
 //! A checkpoint writes a lease's remaining TTL to the log, so that a new leader does not restart it from its full TTL.
 
-use crate::mutation::{Mutation, active};
+use crate::runtime::mutation::{Mutation, active};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -2,9 +2,9 @@
 
 use crate::error::{Error, Result};
 use crate::lease::lessor::{Lessor, Renewal};
-use crate::mutation::{Mutation, active};
 use crate::raft::node::RaftNode;
 use crate::runtime::host;
+use crate::runtime::mutation::{Mutation, active};
 use crate::runtime::ticker::Ticker;
 use crate::transport::link::Lane;
 use crate::types::command;
@@ -194,7 +194,7 @@ impl LeaseManager {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::fixtures::single_member;
+    use crate::store::fixtures::single_member;
     use futures::FutureExt;
     use std::sync::atomic::Ordering;
     use tricorn_mvcc::LeaseChange;

@@ -49,8 +49,8 @@ pub(crate) async fn drive(node: Arc<RaftNode>, interval: Duration) {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::fixtures::group;
-    use crate::fixtures::single_member;
+    use crate::store::fixtures::group;
+    use crate::store::fixtures::single_member;
     use crate::{CorruptionChecks, Timing};
     use openraft::async_runtime::WatchReceiver;
 

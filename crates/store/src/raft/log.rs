@@ -9,11 +9,11 @@ pub(crate) use recovery::{IntactLog, align_with_state, append_members, open_inta
 
 use crate::engine::Engine;
 use crate::metrics::Counters;
-use crate::mutation::{Mutation, active};
 use crate::raft::log::recovery::load;
 use crate::raft::log::writer::Job;
 use crate::runtime::failure::Failure;
 use crate::runtime::host;
+use crate::runtime::mutation::{Mutation, active};
 use crate::runtime::worker::Worker;
 use crate::types::{EntryOf, LogId, Types, VoteOf, decode_entry, entry_to_wire, to_wire, vote_to_wire};
 use bytes::Bytes;

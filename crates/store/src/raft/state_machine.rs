@@ -2,8 +2,8 @@
 
 use crate::data_dir::identity::Identity;
 use crate::error::Result;
-use crate::mutation::{Mutation, active};
 use crate::runtime::host;
+use crate::runtime::mutation::{Mutation, active};
 use crate::snapshot;
 use crate::state::position::Position;
 use crate::state::{StagedSnapshot, State};

@@ -6,10 +6,10 @@
 
 use crate::error::{Error, Result};
 use crate::metrics::SLOW_READ_INDEX;
-use crate::mutation::{Mutation, active};
 use crate::raft::node::{Attempt, RaftNode, replaced};
 use crate::raft::pipelining::Pipelining;
 use crate::read::quorum_check::QuorumCheck;
+use crate::runtime::mutation::{Mutation, active};
 use crate::runtime::queue::request;
 use crate::transport::link::Lane;
 use crate::types::members::is_quorum;
@@ -311,7 +311,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_read_index_of_an_earlier_leader_is_not_waited_for() {
-        let store = crate::fixtures::single_member().await;
+        let store = crate::store::fixtures::single_member().await;
         let (node, reads) = (store.node(), &store.inner.reads);
         reads.read_barrier().await.unwrap();
         let (index, term) = (node.applied.borrow().index, node.leadership.borrow().term);

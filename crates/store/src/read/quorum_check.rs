@@ -4,7 +4,7 @@
 //! up to two round trips, or until TCP retransmits a lost packet. So reads use heartbeat streams of their own.
 
 use crate::metrics::Counters;
-use crate::mutation::{Mutation, active};
+use crate::runtime::mutation::{Mutation, active};
 use crate::transport::REDIAL_INTERVAL;
 use crate::transport::heartbeat_stream::{HeartbeatStream, is_ack};
 use crate::transport::link::Lane;

@@ -1,7 +1,7 @@
 //! The KV API: range, put, delete, transactions and compaction.
 
 use crate::error::Result;
-use crate::mutation::{Mutation, active};
+use crate::runtime::mutation::{Mutation, active};
 use crate::store::{Store, complete, unexpected};
 use crate::types::command;
 use bytes::Bytes;
@@ -153,9 +153,9 @@ impl Store {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::fixtures::single_member;
     use crate::read::pool::MAX_SCANS;
     use crate::read::pool::ReadKind;
+    use crate::store::fixtures::single_member;
     use std::time::Duration;
     use tokio::sync::oneshot;
     use tricorn_proto::etcdserverpb::Compare;

@@ -182,7 +182,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_running_member_forgets_addresses_outside_its_membership() {
-        let group = crate::fixtures::group(crate::CorruptionChecks::default()).await;
+        let group = crate::store::fixtures::group(crate::CorruptionChecks::default()).await;
         let (links, ids) = (&group[0].0.node().links, BTreeSet::from_iter(group.iter().map(|(store, ..)| store.member_id())));
         group[0].0.wait_until_ready().await;
         links.learn(7, &["http://there:2380".to_owned()]);

@@ -200,7 +200,7 @@ mod tests {
 
     #[tokio::test]
     async fn write_latency_depends_on_the_latency_to_the_leader() {
-        let store = crate::fixtures::single_member().await;
+        let store = crate::store::fixtures::single_member().await;
         store.wait_until_ready().await;
         let node = store.node();
         node.links.peers.known.lock().peers.insert(7, after([Some(MS * 20)]));

@@ -334,7 +334,7 @@ mod tests {
 
     #[test]
     fn a_fallocated_file_reads_as_zeros_without_being_written() {
-        let written = || crate::fixtures::thread_io_counter("wchar");
+        let written = || crate::store::fixtures::thread_io_counter("wchar");
         let dir = tempfile::tempdir().unwrap();
         for (number, due, zeros) in [(1, ALL, SEGMENT_BYTES as usize), (2, FALLOCATE, 0)] {
             let before = written();

@@ -4,7 +4,7 @@
 //! apply nor misses an event. The total memory is bounded too: old events are dropped from large queues.
 
 use crate::metrics::{Counters, GaugeGuard};
-use crate::mutation::{Mutation, active};
+use crate::runtime::mutation::{Mutation, active};
 use crate::watch::catch_up::CatchUp;
 use crate::watch::events::Events;
 use crate::watch::interval_tree::{IntervalTree, Keys};

@@ -238,7 +238,7 @@ impl Drop for Watcher {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::fixtures::single_member;
+    use crate::store::fixtures::single_member;
     use crate::watch::catch_up::MAX_INDEXED_VERSIONS;
     use std::time::{Duration, Instant};
     use tricorn_mvcc::{Change, Table};

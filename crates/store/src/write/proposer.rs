@@ -2,9 +2,9 @@
 
 use crate::config::Timing;
 use crate::error::{Error, Result};
-use crate::mutation::{Mutation, active};
 use crate::raft::node::{Attempt, RaftNode, replaced};
 use crate::read::linearizable::LinearizableReads;
+use crate::runtime::mutation::{Mutation, active};
 use crate::runtime::queue::await_response;
 use crate::transport::link::Lane;
 use crate::types::Proposal;

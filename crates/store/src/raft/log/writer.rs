@@ -2,10 +2,10 @@
 
 use crate::engine::Engine;
 use crate::metrics::Counters;
-use crate::mutation::{Mutation, active};
 use crate::raft::log::{Inner, PURGED, meta};
 use crate::runtime::failure::Failure;
 use crate::runtime::host;
+use crate::runtime::mutation::{Mutation, active};
 use crate::runtime::worker::{Queue, Worker};
 use crate::types::{LogId, Types, to_wire};
 use openraft::storage::IOFlushed;
