@@ -21,7 +21,7 @@ use outputs::Outputs;
 const FILTER_VARIABLE: &str = "TRICORN_LOG";
 const FORMAT_VARIABLE: &str = "TRICORN_LOG_FORMAT";
 /// Libraries whose info lines are of no use to an operator. openraft also warns about every attempt to reach a member that is down.
-const LIBRARY_FILTER: &str = "openraft=error,h2=warn,hyper=warn,tower=warn,rustls=warn,kube=warn,rocksdb=warn";
+const LIBRARY_FILTER: &str = "openraft=error,h2=warn,hyper=warn,tower=warn,rustls=warn,kube=error,rocksdb=warn";
 
 // The logging flags of all commands but `tricorn etcd`, which has etcd's. Not a doc comment, which clap would show as the command's help.
 #[derive(clap::Args)]

@@ -32,6 +32,11 @@ from server import Server
 lines = (pathlib.Path(__file__).parent / "known.txt").read_text(encoding="utf-8").splitlines()
 known = [re.compile(line) for line in lines if line and not line.startswith("#")]
 servers = [Server(path) for path in sys.argv[1:3]]
+# Upstream's server runs without controllers. Ours would rewrite the statuses that the requests set, so these lose their roles.
+for controller in ("cronjob-controller", "disruption-controller", "persistent-volume-binder"):
+    deleted = servers[0].ask("DELETE", f"/apis/rbac.authorization.k8s.io/v1/clusterrolebindings/system:controller:{controller}")
+    if deleted["code"] != 200:
+        sys.exit(f"failed to delete the role binding of {controller}: {deleted}")
 
 
 def compared(name, ask):
