@@ -8,7 +8,7 @@ use serde::Deserialize;
 /// The layers, lowest first. A crate may depend on lower layers, and on its own layer only as `SAME_LAYER` allows.
 const LAYERS: &[(&str, &[&str])] = &[
     ("foundation", &["meta", "proto", "pki", "net", "metrics"]),
-    ("pure", &["mvcc", "schema", "patch", "authz"]),
+    ("pure", &["mvcc", "cel", "schema", "patch", "authz"]),
     ("components", &["store", "store-rocksdb", "registry", "admission", "controllers", "scheduler", "kubelet", "proxy", "dns", "client"]),
     ("servers", &["etcd-api", "apiserver", "cluster"]),
     ("development", &["testbed", "sim", "bench", "xtask"]),
@@ -18,6 +18,7 @@ const LAYERS: &[(&str, &[&str])] = &[
 
 /// The dependencies that are allowed within a layer.
 const SAME_LAYER: &[(&str, &str)] = &[
+    ("schema", "cel"),
     ("patch", "schema"),
     ("store-rocksdb", "store"),
     ("registry", "store"),
@@ -42,7 +43,7 @@ const RESTRICTED_LIBRARIES: &[(&str, &[&str])] = &[
 ];
 
 /// Crates without a runtime, sockets or randomness, which therefore may not depend on `IMPURE_LIBRARIES`.
-const PURE: &[&str] = &["meta", "proto", "pki", "mvcc", "schema", "patch", "authz"];
+const PURE: &[&str] = &["meta", "proto", "pki", "mvcc", "cel", "schema", "patch", "authz"];
 const IMPURE_LIBRARIES: &[&str] =
     &["tokio", "hyper", "tokio-stream", "futures", "reqwest", "rand", "nix", "libc", "tempfile", "tricorn-net"];
 /// `pki` generates keys and secrets. It still takes the time as an argument.
