@@ -1,11 +1,22 @@
-//! Outgoing connections to kubelets, pods and Services.
+//! Outgoing connections to kubelets, pods, Services and webhooks.
 //!
-//! A caller first resolves an [`Upstream`], and then either sends a request of its own or forwards a client's. Pods are reached through a
-//! tunnel that their kubelet provides, so servers need no route to the pod network.
+//! For a single request, a caller resolves an [`Upstream`], and then sends a request of its own or forwards a client's. Webhooks and
+//! aggregated API servers have a [`ConnectionPool`]. Pods are reached through a tunnel that their kubelet provides, so servers need no
+//! route to the pod network.
 
-mod forward;
+mod body;
+mod errors;
+pub(crate) mod forward;
+mod pool;
 mod resolve;
+pub(crate) mod service;
 mod tunnel;
+mod webhook;
+
+pub(crate) use body::read_response;
+pub(crate) use pool::{ConnectionPool, trusting};
+pub(crate) use service::ServiceReference;
+pub(crate) use webhook::{WebhookClient, WebhookError};
 
 use crate::storage::Storage;
 use axum::body::Body;
@@ -19,6 +30,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tricorn_client::streams::keep_alive;
 use tricorn_meta::Status;
@@ -52,6 +64,18 @@ pub(crate) struct Upstream {
     pub tunnel: Option<Tunnel>,
 }
 
+impl Upstream {
+    /// A direct connection without TLS.
+    fn plain(host: &str, port: u16) -> Self {
+        Self { host: host.to_owned(), port, tls: None, user: None, tunnel: None }
+    }
+
+    /// `host:port`, as in a URL.
+    pub(crate) fn authority(&self) -> String {
+        if self.host.contains(':') { format!("[{}]:{}", self.host, self.port) } else { format!("{}:{}", self.host, self.port) }
+    }
+}
+
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
@@ -67,13 +91,11 @@ impl Egress {
         mut request: Request<Body>,
         timeout: Option<Duration>,
     ) -> Result<Response<Incoming>, Status> {
-        let dial_error =
-            |error: String| Status::service_unavailable(format!("error dialing backend: {}:{}: {error}", upstream.host, upstream.port));
-        let host =
-            HeaderValue::from_str(&format!("{}:{}", upstream.host, upstream.port)).map_err(|error| Status::internal(error.to_string()))?;
+        let dial_error = |error: String| Status::service_unavailable(format!("error dialing backend: {error}"));
+        let host = HeaderValue::try_from(upstream.authority()).map_err(Status::internal)?;
         request.headers_mut().insert(HOST, host);
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, self.connect(upstream)).await;
-        let stream = stream.map_err(|_| dial_error("i/o timeout".to_owned()))?.map_err(dial_error)?;
+        let stream = stream.map_err(|_| dial_error(format!("dial tcp {}: i/o timeout", upstream.authority())))?.map_err(dial_error)?;
         let sending = self.stop.run_until_cancelled(tricorn_net::send_request(stream, request));
         let sent = match timeout {
             Some(timeout) => {
@@ -88,16 +110,33 @@ impl Egress {
         Ok(response)
     }
 
+    /// Connects, with TLS if the upstream uses it, and checks the certificate's common name.
     async fn connect(&self, upstream: &Upstream) -> Result<Box<dyn Stream>, String> {
+        let stream = self.dial(upstream).await?;
+        let Some(config) = upstream.tls.clone() else { return Ok(stream) };
+        let stream = handshake(stream, &upstream.host, config).await?;
+        if let Some(user) = &upstream.user {
+            let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+            let named = certificate.and_then(|der| tricorn_pki::subject(der).ok()).unwrap_or_default().common_name;
+            if named != *user {
+                return Err(format!("invalid node name; expected {user:?}, got {named:?}"));
+            }
+        }
+        Ok(Box::new(stream))
+    }
+
+    /// Opens the upstream's tunnel, or else a TCP connection.
+    async fn dial(&self, upstream: &Upstream) -> Result<Box<dyn Stream>, String> {
         if let Some(tunnel) = &upstream.tunnel
             && let Some(stream) = tunnel.open(self).await?
         {
-            return add_tls(stream, upstream).await;
+            return Ok(stream);
         }
-        let stream = TcpStream::connect((upstream.host.as_str(), upstream.port)).await.map_err(|error| error.to_string())?;
+        let stream = TcpStream::connect((upstream.host.as_str(), upstream.port)).await;
+        let stream = stream.map_err(|error| format!("dial tcp {}: {}", upstream.authority(), errors::root_cause(&error)))?;
         let _ = stream.set_nodelay(true);
         keep_alive(&stream);
-        add_tls(Box::new(stream), upstream).await
+        Ok(Box::new(stream))
     }
 }
 
@@ -109,17 +148,8 @@ pub(crate) async fn until_cancelled(stop: CancellationToken, work: impl Future<O
     }
 }
 
-/// Adds TLS if the upstream uses it, and checks the certificate's common name.
-async fn add_tls(stream: Box<dyn Stream>, upstream: &Upstream) -> Result<Box<dyn Stream>, String> {
-    let Some(config) = upstream.tls.clone() else { return Ok(stream) };
-    let name = ServerName::try_from(upstream.host.clone()).map_err(|error| error.to_string())?;
-    let stream = TlsConnector::from(config).connect(name, stream).await.map_err(|error| error.to_string())?;
-    if let Some(user) = &upstream.user {
-        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let named = certificate.and_then(|der| tricorn_pki::subject(der).ok()).unwrap_or_default().common_name;
-        if named != *user {
-            return Err(format!("invalid node name; expected {user:?}, got {named:?}"));
-        }
-    }
-    Ok(Box::new(stream))
+/// Starts TLS on `stream`. The certificate must be for `host`.
+async fn handshake(stream: Box<dyn Stream>, host: &str, config: Arc<ClientConfig>) -> Result<TlsStream<Box<dyn Stream>>, String> {
+    let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
+    TlsConnector::from(config).connect(name, stream).await.map_err(|error| errors::root_cause(&error))
 }

@@ -58,6 +58,7 @@ impl Server {
     pub(crate) fn new(config: ApiServerConfig, registry: Registry) -> Arc<Self> {
         let stop = CancellationToken::new();
         let storage = Arc::new(Storage::new(registry.clone(), &config.runtime_config));
+        let egress = Arc::new(Egress::new(storage.clone(), config.kubelet_tls.clone(), stop.clone()));
         let authorization = Arc::new(Authorization::default());
         let authenticator = Arc::new(Authenticator {
             storage: storage.clone(),
@@ -82,7 +83,7 @@ impl Server {
         let resources = Resources {
             pipeline: pipeline.clone(),
             watches: Arc::new(Watches::new(registry, stop.clone())),
-            egress: Arc::new(Egress::new(storage.clone(), config.kubelet_tls.clone(), stop.clone())),
+            egress: egress.clone(),
             authenticator: authenticator.clone(),
             token_issuer: TokenIssuer { name: config.issuer.clone(), key: config.service_account_key.clone() },
         };

@@ -1,6 +1,10 @@
 //! An API server on an in-memory store, for tests.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod mock_webhook;
+
+pub(crate) use mock_webhook::MockWebhook;
+
 use crate::server::chain::Caller;
 use crate::server::{ApiServerConfig, Server, chain};
 use axum::body::Body;
@@ -134,6 +138,28 @@ impl TestApi {
         self.create(pods, &json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "i"}]}})).await;
         let (code, response) = self.patch(&format!("{pods}/{name}/status"), &json!({"status": status})).await;
         assert_eq!(code, 200, "{response}");
+    }
+
+    /// Creates a Service with port 443 in the namespace `default`, whose backends are these ports on loopback.
+    pub(crate) async fn create_service(&self, name: &str, ports: &[u16]) {
+        let service = json!({"metadata": {"name": name}, "spec": {"clusterIP": "None", "ports": [{"port": 443}]}});
+        self.create("/api/v1/namespaces/default/services", &service).await;
+        self.add_backends(name, ports).await;
+    }
+
+    pub(crate) async fn add_backends(&self, service: &str, ports: &[u16]) {
+        for port in ports {
+            self.add_slice(service, *port, &json!({})).await;
+        }
+    }
+
+    /// Validation rejects loopback addresses, so the EndpointSlice is written to the registry directly.
+    pub(crate) async fn add_slice(&self, service: &str, port: u16, target: &Value) {
+        let name = format!("{service}-{port}");
+        let metadata = json!({"name": name, "namespace": "default", "labels": {"kubernetes.io/service-name": service}});
+        let slice = json!({"metadata": metadata, "endpoints": [{"addresses": ["127.0.0.1"], "targetRef": target}], "ports": [{"port": port}]});
+        let slices = crate::egress::service::endpoint_slices();
+        self.server.storage.registry.create(&slices, "default", &name, slice, Default::default()).await.unwrap();
     }
 
     pub(crate) async fn put(&self, path: &str, object: &Value) -> (u16, Value) {

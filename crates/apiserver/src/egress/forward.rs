@@ -5,6 +5,7 @@ use crate::http::HandlerResult;
 use axum::body::Body;
 use http::header::{AUTHORIZATION, CONNECTION, HeaderName, HeaderValue, UPGRADE};
 use http::{Request, Response, StatusCode, Uri};
+use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use std::time::Duration;
@@ -20,9 +21,14 @@ impl Egress {
         mut request: Request<Body>,
         timeout: Option<Duration>,
     ) -> HandlerResult {
-        let (client, is_upgrade) = (hyper::upgrade::on(&mut request), request.headers().contains_key(UPGRADE));
-        let mut response = self.send(&upstream, outgoing(path, request)?, timeout).await?;
-        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let client = take_upgrade(&mut request);
+        self.relay(client, self.send(&upstream, outgoing(path, request)?, timeout).await?)
+    }
+
+    /// Turns a backend's response into the client's. `client` is the result of [`take_upgrade`].
+    pub(crate) fn relay(&self, client: Option<OnUpgrade>, mut response: Response<Incoming>) -> HandlerResult {
+        let is_upgrade = client.is_some();
+        if let Some(client) = client.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
             let backend = hyper::upgrade::on(&mut response);
             drop(tokio::spawn(until_cancelled(self.stop.child_token(), pipe(client, backend))));
             let (parts, _) = response.into_parts();
@@ -40,7 +46,13 @@ impl Egress {
     }
 }
 
-fn outgoing(path: &str, request: Request<Body>) -> Result<Request<Body>, Status> {
+/// The client's connection after the upgrade, if it asks for one.
+pub(crate) fn take_upgrade(request: &mut Request<Body>) -> Option<OnUpgrade> {
+    request.headers().contains_key(UPGRADE).then(|| hyper::upgrade::on(request))
+}
+
+/// The request for a backend: at `path`, and without the user's credentials.
+pub(crate) fn outgoing(path: &str, request: Request<Body>) -> Result<Request<Body>, Status> {
     let (mut parts, body) = request.into_parts();
     parts.uri = path.parse::<Uri>().map_err(|error| Status::bad_request(format!("invalid proxy path {path}: {error}")))?;
     parts.version = http::Version::HTTP_11;

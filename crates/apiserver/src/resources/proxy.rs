@@ -1,16 +1,22 @@
 //! `nodes/proxy`, `pods/proxy` and `services/proxy`.
 
+mod links;
+
+use crate::blocking;
 use crate::context::RequestContext;
 use crate::egress::{Egress, Upstream};
 use crate::handlers::{ResourceHandler, Target};
 use crate::http::HandlerResult;
 use axum::body::Body;
-use http::header::{HeaderValue, LOCATION, UPGRADE};
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION, UPGRADE};
 use http::{Method, Request, Response, StatusCode};
+use links::{Links, MAX_PAGE_BYTES};
 use tricorn_meta::Status;
 
 /// Forwards the request to the node, pod or Service that its path names.
-pub(super) async fn serve(egress: &Egress, context: &RequestContext, handler: &ResourceHandler, request: Request<Body>) -> HandlerResult {
+pub(super) async fn serve(egress: &Egress, context: &RequestContext, handler: &ResourceHandler, mut request: Request<Body>) -> HandlerResult {
     let upstream = resolve(egress, Target::new(handler, context)).await?;
     let (path, rest) = (context.info.path.as_str(), context.info.rest.as_str());
     let query = if context.query.raw.is_empty() { String::new() } else { format!("?{}", context.query.raw) };
@@ -20,25 +26,39 @@ pub(super) async fn serve(egress: &Egress, context: &RequestContext, handler: &R
         let moved = Response::builder().status(StatusCode::MOVED_PERMANENTLY).header(LOCATION, format!("{path}/{query}").into_bytes());
         return moved.body(Body::empty()).map_err(Status::internal);
     }
-    let (prefix, authority) = (path.strip_suffix(rest).unwrap_or(path), format!("//{}:{}", upstream.host, upstream.port));
+    let authority = upstream.authority();
+    let links = Links { prefix: path.strip_suffix(rest).unwrap_or(path), authority: &authority };
     let rest = if rest.is_empty() { "/" } else { rest };
+    request.headers_mut().insert("x-forwarded-uri", HeaderValue::try_from(path).map_err(Status::internal)?);
     let mut response = egress.forward(upstream, &format!("{rest}{query}"), request, None).await?;
-    let location = response.headers().get(LOCATION).and_then(|location| redirected(prefix, &authority, location.to_str().ok()?));
-    if let Some(location) = location {
+    if let Some(location) = response.headers().get(LOCATION).and_then(|location| links.url(location.to_str().ok()?)) {
         response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).map_err(Status::internal)?);
     }
-    Ok(response)
+    let header = |name| response.headers().get(name).map_or(&b""[..], HeaderValue::as_bytes);
+    let is_page = header(CONTENT_TYPE).starts_with(b"text/html") && response.status() != StatusCode::PARTIAL_CONTENT;
+    match header(CONTENT_ENCODING) {
+        b"" if is_page => rewrite_page(&links, response, false).await,
+        b"gzip" if is_page => rewrite_page(&links, response, true).await,
+        _ => Ok(response),
+    }
 }
 
-/// Rewrites a redirect within the upstream so that it goes through the proxy at `prefix`. Returns `None` to leave it unchanged.
-fn redirected(prefix: &str, authority: &str, location: &str) -> Option<String> {
-    let own = ["http:", "https:", ""].into_iter().find_map(|scheme| location.strip_prefix(scheme)?.strip_prefix(authority));
-    let path = own.unwrap_or(location);
-    if !path.starts_with('/') || path.starts_with("//") {
-        return None;
+/// Reads an HTML page and rewrites its links, unless it is empty or too large.
+async fn rewrite_page(links: &Links<'_>, response: Response<Body>, is_gzip: bool) -> HandlerResult {
+    let (mut head, body) = response.into_parts();
+    let (mut rest, mut read) = (body.into_data_stream(), Vec::new());
+    while read.len() <= MAX_PAGE_BYTES
+        && let Some(chunk) = rest.next().await
+    {
+        read.extend_from_slice(&chunk.map_err(|error| Status::service_unavailable(format!("error trying to reach service: {error}")))?);
     }
-    // Some backends know their proxy prefix and include it.
-    Some(if path.starts_with(prefix) { path.to_owned() } else { format!("{prefix}{path}") })
+    let page = (1..=MAX_PAGE_BYTES).contains(&read.len()).then(|| blocking::run(|| links.page(&read, is_gzip))).flatten();
+    let Some(page) = page else {
+        return Ok(Response::from_parts(head, Body::from_stream(stream::iter([Ok(Bytes::from(read))]).chain(rest))));
+    };
+    head.headers.remove(CONTENT_LENGTH);
+    head.headers.remove(CONTENT_ENCODING);
+    Ok(Response::from_parts(head, page.into()))
 }
 
 /// Parses the `[scheme:]name[:port]` of a proxy path. `kind` is for the error message.
@@ -113,13 +133,11 @@ pub(super) mod tests {
         let api = TestApi::start().await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        // Validation would reject this address, so write it to the registry directly.
-        let address = json!({"ip": "127.0.0.1", "targetRef": {"kind": "Pod", "namespace": "default", "name": "a"}});
         api.create_pod("a", &json!({"podIP": "127.0.0.1"})).await;
-        let behind = json!({"metadata": {"name": "a"}, "subsets": [{"addresses": [address], "ports": [{"port": port}]}]});
-        let endpoints = api.server.storage.any_version("", "endpoints").unwrap();
-        api.server.storage.registry.create(&endpoints.stored, "default", "a", behind, Default::default()).await.unwrap();
+        api.create_service("a", &[1]).await;
         let proxy = "/api/v1/namespaces/default/services/https:a:/proxy";
+        assert_eq!(api.get(proxy, "").await.0, 503, "an endpoint that is not a pod is refused");
+        api.add_slice("a", port, &json!({"kind": "Pod", "namespace": "default", "name": "a"})).await;
         let bare = api.request(Request::get(format!("{proxy}?c=d")), Body::empty()).await;
         assert_eq!((bare.status(), bare.headers()[LOCATION].to_str().unwrap()), (StatusCode::MOVED_PERMANENTLY, &*format!("{proxy}/?c=d")));
         let site = tokio::spawn(redirect_one(listener));
@@ -163,20 +181,6 @@ pub(super) mod tests {
         let Upstream { host, port, tls, .. } = resolve(&api.server.resources.egress, target).await.unwrap();
         assert_eq!((host.as_str(), port, tls.is_some()), ("10.42.0.2", 8443, true));
         api.stop().await;
-    }
-
-    #[test]
-    fn backend_redirects_stay_behind_the_proxy() {
-        for (location, expected) in [
-            ("/login?a=//b", Some("/p/login?a=//b")),
-            ("http://10.0.0.2:80/login", Some("/p/login")),
-            ("//10.0.0.2:80/p/login", Some("/p/login")),
-            ("http://10.0.0.2:8080/login", None),
-            ("//example.com/login", None),
-            ("login", None),
-        ] {
-            assert_eq!(redirected("/p", "//10.0.0.2:80", location).as_deref(), expected, "{location}");
-        }
     }
 
     #[test]
