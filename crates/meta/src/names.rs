@@ -15,7 +15,12 @@ const CONFIG_KEY: &str = "a valid config key must consist of alphanumeric charac
 
 /// The error message for a name longer than `max` bytes.
 pub fn too_long(name: &str, max: usize) -> Option<String> {
-    (name.len() > max).then(|| format!("must be no more than {max} bytes"))
+    (name.len() > max).then(|| format!("must be no more than {max} characters"))
+}
+
+/// Upstream's messages for label keys and values name the limit in bytes.
+fn in_bytes(message: String) -> String {
+    message.strip_suffix(" characters").map(|start| format!("{start} bytes")).unwrap_or(message)
 }
 
 fn is_lower_alphanumeric(b: u8) -> bool {
@@ -72,17 +77,17 @@ pub fn qualified_name(name: &str) -> Vec<String> {
     };
     if rest.contains('/') {
         return vec![String::from(
-            "a qualified name must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]') with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')",
+            "a valid label key must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]') with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')",
         )];
     }
     match prefix {
         Some("") => errors.push("prefix part must be non-empty".to_owned()),
-        Some(prefix) => errors.extend(dns1123_subdomain(prefix).into_iter().map(|error| format!("prefix part {error}"))),
+        Some(prefix) => errors.extend(dns1123_subdomain(prefix).into_iter().map(|error| format!("prefix part {}", in_bytes(error)))),
         None => {}
     }
     if rest.is_empty() {
         errors.push("name part must be non-empty".to_owned());
-    } else if let Some(long) = too_long(rest, MAX_DNS_LABEL_BYTES) {
+    } else if let Some(long) = too_long(rest, MAX_DNS_LABEL_BYTES).map(in_bytes) {
         errors.push(format!("name part {long}"));
     }
     if !is_name_part(rest) {
@@ -93,7 +98,7 @@ pub fn qualified_name(name: &str) -> Vec<String> {
 
 /// The value of a label; may be empty.
 pub fn label_value(value: &str) -> Vec<String> {
-    let mut errors: Vec<String> = too_long(value, MAX_DNS_LABEL_BYTES).into_iter().collect();
+    let mut errors: Vec<String> = too_long(value, MAX_DNS_LABEL_BYTES).map(in_bytes).into_iter().collect();
     if !value.is_empty() && !is_name_part(value) {
         errors.push(LABEL_VALUE.to_owned());
     }
@@ -130,7 +135,7 @@ pub fn path_segment(name: &str) -> Vec<String> {
 pub fn port_name(name: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if name.len() > 15 {
-        errors.push("must be no more than 15 bytes".to_owned());
+        errors.push("must be no more than 15 characters".to_owned());
     }
     if !name.bytes().all(|b| is_lower_alphanumeric(b) || b == b'-') {
         errors.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".to_owned());

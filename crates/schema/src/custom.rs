@@ -6,12 +6,11 @@ mod embedded;
 mod formats;
 mod implicit;
 mod lists;
-mod pattern;
-pub(crate) mod regex_cache;
+pub(crate) mod pattern_budget;
 mod validation;
 
 pub use defaults::{apply_defaults, has_defaults, is_defaulted, is_pruned};
 pub(crate) use implicit::visit_schemas;
 pub use implicit::{add_type_and_object_meta, close_objects};
-pub use regex_cache::has_large_patterns;
+pub use pattern_budget::has_large_patterns;
 pub use validation::SchemaValidator;

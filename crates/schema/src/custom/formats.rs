@@ -5,16 +5,14 @@ use std::net::Ipv6Addr;
 use std::sync::LazyLock;
 
 use regex::Regex;
-use tricorn_meta::Timestamp;
+use tricorn_cel::formats::{is_base64, is_date, is_date_time, is_uri, is_uuid};
 
 use crate::validation::addresses::parse_cidr;
 
 /// Regular expressions for some formats, which can have further checks in [`is_valid`].
 static PATTERNS: LazyLock<HashMap<&str, Regex>> = LazyLock::new(|| {
     let (symbol, channel) = (r"[0-9\pL\pS]", r" *(25[0-5]|(2[0-4]|1[0-9]|[1-9])?[0-9]) *");
-    let (path, host) = ("([^%]|%[[:xdigit:]]{2})*", r"([^/ ]*@)?(\[[^/\]]+\]|[^/: #%^`{|}\\]*|[^/ #%^`{|}\\]*:[0-9]*)");
     let patterns = [
-        ("uri", format!(r"\*|/{path}|[[:alpha:]][[:alnum:]+.-]*:(|/|[^/].*|/[^/]{path}|//{host}(/{path})?)")),
         ("bsonobjectid", "[[:xdigit:]]{24}".to_owned()),
         ("hexcolor", "#?([[:xdigit:]]{3}){1,2}".to_owned()),
         ("rgbcolor", format!(r"rgb\({channel},{channel},{channel}\)")),
@@ -34,16 +32,16 @@ fn matches_pattern(format: &str, text: &str) -> bool {
 /// Whether `text` has the format.
 pub(super) fn is_valid(format: &str, text: &str) -> bool {
     match format {
-        // The value is stored as sent, and a time with a space would break list decoding in Go clients.
-        "date-time" | "datetime" => !text.contains(' ') && Timestamp::parse(text).is_some() && text.get(17..19) != Some("60"),
-        "date" => text.len() == 10 && Timestamp::parse(&format!("{text}T00:00:00Z")).is_some(),
+        "date-time" | "datetime" => is_date_time(text),
+        "date" => is_date(text),
         "duration" => is_duration(text),
         "ipv4" => is_ipv4(text) || (text.contains('.') && text.parse::<Ipv6Addr>().is_ok()),
         "ipv6" => text.contains(':') && text.parse::<Ipv6Addr>().is_ok(),
         "cidr" => parse_cidr(text).is_some(),
         "mac" => is_mac(text),
-        "uuid" | "uuid3" | "uuid4" | "uuid5" => is_uuid(format, text),
-        "byte" => !text.is_empty() && !text.contains(['\n', '\r']) && crate::normalization::decode_base64(text).is_some(),
+        "uuid" => is_uuid(text),
+        "uuid3" | "uuid4" | "uuid5" => is_uuid(text) && text.replace('-', "")[12..].starts_with(&format[4..]),
+        "byte" => is_base64(text),
         "hostname" => text.len() <= 255 && text.split('.').all(|label| label.len() <= 63) && matches_pattern(format, text),
         "bsonobjectid" | "hexcolor" | "rgbcolor" | "ssn" => matches_pattern(format, text),
         "isbn" => is_isbn(text, 10) || is_isbn(text, 13),
@@ -146,22 +144,6 @@ fn is_mac(text: &str) -> bool {
         counts.contains(&parts.len()) && parts.iter().all(|part| hex(part, digits))
     };
     of(':', 2, &[6, 8, 20]) || of('-', 2, &[6, 8, 20]) || of('.', 4, &[3, 4, 10])
-}
-
-/// A UUID with or without dashes, of the version that `format` names.
-fn is_uuid(format: &str, text: &str) -> bool {
-    let digits = text.replace('-', "");
-    if digits.len() != 32 || !digits.bytes().all(|b| b.is_ascii_hexdigit()) {
-        return false;
-    }
-    let dashes: Vec<usize> = text.match_indices('-').map(|(at, _)| at).collect();
-    let placed = dashes.is_empty() || dashes == [8, 13, 18, 23];
-    placed && format.strip_prefix("uuid").is_none_or(|version| version.is_empty() || digits[12..13] == *version)
-}
-
-/// What Go's `ParseRequestURI` accepts: an absolute URI, an absolute path or `*`. The query is not checked.
-fn is_uri(text: &str) -> bool {
-    matches_pattern("uri", text.split('?').next().unwrap_or_default()) && !text.contains(|letter: char| letter.is_ascii_control())
 }
 
 #[cfg(test)]

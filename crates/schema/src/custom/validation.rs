@@ -3,7 +3,7 @@
 use serde_json::Value;
 use tricorn_meta::{FieldError, FieldPath};
 
-use super::{embedded, formats, lists, regex_cache};
+use super::{embedded, formats, lists};
 
 /// Validates values against one schema.
 pub struct SchemaValidator<'a> {
@@ -121,7 +121,7 @@ impl<'a> SchemaValidator<'a> {
         }
         if errors.len() == found
             && let Some(pattern) = schema["pattern"].as_str()
-            && let verdict @ (Ok(false) | Err(_)) = regex_cache::is_match(pattern, text)
+            && let verdict @ (Ok(false) | Err(_)) = tricorn_cel::regex::is_match(pattern, text)
         {
             let why = verdict.err().map(|why| format!(", but pattern is invalid: {why}")).unwrap_or_default();
             errors.push(FieldError::invalid(path, text, format!("{path} in body should match '{pattern}{why}'")));

@@ -8,7 +8,7 @@ use tricorn_meta::{FieldError, names};
 
 use super::{structural, webhook};
 use crate::custom::has_defaults;
-use crate::custom::regex_cache;
+use crate::custom::pattern_budget;
 use crate::validation::{ErrorList, Field, metadata};
 
 /// Validates a new CRD.
@@ -86,7 +86,7 @@ fn validate_versions(spec: &Field<'_>, errors: &mut ErrorList) {
     let mut common_keys = vec!["schema", "subresources", "additionalPrinterColumns", "selectableFields"];
     common_keys.retain(|key| versions.items().all(|version| version.value[*key] == versions.value[0][*key]));
     let has_status = |version: &Field<'_>| version.at("subresources.status").is_set();
-    let patterns_fit = regex_cache::fits_crd_budget(versions.value);
+    let patterns_fit = pattern_budget::fits_crd_budget(versions.value);
     let any_has_status = versions.items().any(|version| has_status(&version));
     for (position, version) in versions.items().enumerate() {
         let name = version.get("name");

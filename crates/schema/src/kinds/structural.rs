@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 
-use crate::custom::regex_cache;
 use crate::custom::{self, SchemaValidator, is_pruned};
 use crate::validation::{ErrorList, Field};
 
@@ -185,8 +184,8 @@ fn validate_node(schema: &Field<'_>, errors: &mut ErrorList) {
 }
 
 fn validate_pattern(pattern: &Field<'_>, errors: &mut ErrorList) {
-    if let Some(problem) = pattern.value.as_str().and_then(|text| regex_cache::is_match(text, "").err()) {
-        pattern.invalid(format!("must be a valid regular expression, but isn't: error parsing regexp: {problem}"), errors);
+    if let Some(problem) = pattern.value.as_str().and_then(|text| tricorn_cel::regex::is_match(text, "").err()) {
+        pattern.invalid(format!("must be a valid regular expression, but isn't: {problem}"), errors);
     }
 }
 

@@ -1,19 +1,17 @@
-//! A process-wide, size-limited cache of compiled `pattern` regular expressions.
+//! Go regular expressions, for CEL and for the `pattern` keyword of CRD schemas, in a process-wide cache of limited size.
 //!
-//! A compiled pattern can be a million times larger than its source, so schemas do not own them. Evicted patterns are recompiled on demand,
-//! so the cache never affects a result.
+//! A compiled pattern can be a million times larger than its source, so schemas and programs do not own them. Evicted patterns are
+//! recompiled on demand, so the cache never affects a result.
 
-use std::collections::{HashMap, HashSet};
+mod syntax;
+
+use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError, RwLock};
 
 use regex_automata::Input;
 use regex_automata::meta::{Cache, Regex};
-use serde_json::{Map, Value};
 
-use super::pattern::compile;
-
-/// The total size of the compiled patterns of one CRD.
-const MAX_CRD_BYTES: usize = 128 << 20;
 /// The cache size. It exceeds the limit of one CRD, so that the patterns of one object do not evict each other.
 const CACHE_CAPACITY_BYTES: usize = 160 << 20;
 /// Added to the memory usage that each compiled pattern reports.
@@ -22,35 +20,31 @@ const ENTRY_OVERHEAD_BYTES: usize = 16 << 10;
 const SHORT_INPUT_BYTES: usize = 256;
 /// Patterns above this size, and their search caches, are slow to build. They are also larger than the memory that a search cache can fail
 /// to report.
-const LARGE_PATTERN_BYTES: usize = 4 << 20;
+pub const LARGE_PATTERN_BYTES: usize = 4 << 20;
 
 static CACHE: LazyLock<PatternCache> = LazyLock::new(|| PatternCache::new(CACHE_CAPACITY_BYTES));
 
-/// Whether a Go regular expression matches anywhere in `text`. Fails if the pattern is invalid.
-pub(crate) fn is_match(pattern: &str, text: &str) -> Result<bool, String> {
+/// Whether a Go regular expression matches anywhere in `text`. Fails with Go's message if the pattern is invalid.
+pub fn is_match(pattern: &str, text: &str) -> Result<bool, String> {
     CACHE.get(pattern).is_match(text)
 }
 
-/// Whether all patterns in `schemas` together fit the limit for one CRD.
-pub(crate) fn fits_crd_budget(schemas: &Value) -> bool {
-    fits_budget(schemas, MAX_CRD_BYTES)
+/// The memory that a pattern takes once compiled, which is also a measure of the time to compile it. This call compiles it.
+pub fn compiled_bytes(pattern: &str) -> usize {
+    CACHE.get(pattern).bytes
 }
 
-/// Whether validating against `schema` can take seconds and many megabytes to recompile its patterns. This call can be equally slow.
-pub fn has_large_patterns(schema: &Value) -> bool {
-    !fits_budget(schema, LARGE_PATTERN_BYTES)
+/// Whether a pattern can be used without compiling it.
+pub(crate) fn is_cached(pattern: &str) -> bool {
+    CACHE.lookup(pattern).is_some()
 }
 
-/// Whether the compiled patterns fit in `capacity_bytes`. Stops compiling once they do not.
-fn fits_budget(schemas: &Value, capacity_bytes: usize) -> bool {
-    let (mut seen, mut left, mut bytes) = (HashSet::new(), vec![schemas], 0);
-    while let Some(schema) = left.pop().filter(|_| bytes <= capacity_bytes) {
-        if let Some(pattern) = schema["pattern"].as_str().filter(|pattern| seen.insert(*pattern)) {
-            bytes += CACHE.get(pattern).bytes;
-        }
-        left.extend(schema.as_object().into_iter().flat_map(Map::values).chain(schema.as_array().into_iter().flatten()));
-    }
-    bytes <= capacity_bytes
+/// Passes the ranges of successive matches to `found`, until that returns false.
+pub(crate) fn find_each(pattern: &str, text: &str, mut found: impl FnMut(Range<usize>) -> bool) -> Result<(), String> {
+    CACHE.get(pattern).search(text, |regex, cache| {
+        let mut searcher = regex_automata::util::iter::Searcher::new(Input::new(text));
+        while searcher.advance(|input| Ok(regex.search_with(cache, input))).is_some_and(|next| found(next.range())) {}
+    })
 }
 
 struct CompiledPattern {
@@ -63,18 +57,21 @@ struct CompiledPattern {
 impl CompiledPattern {
     fn new(pattern: &str) -> Self {
         let mut bytes = ENTRY_OVERHEAD_BYTES + pattern.len();
-        Self { regex: compile(pattern, &mut bytes), bytes, search_cache: Mutex::default() }
+        Self { regex: syntax::compile(pattern, &mut bytes), bytes, search_cache: Mutex::default() }
     }
 
     fn is_match(&self, text: &str) -> Result<bool, String> {
+        self.search(text, |regex, cache| regex.search_half_with(cache, &Input::new(text).earliest(true)).is_some())
+    }
+
+    fn search<T>(&self, text: &str, search: impl FnOnce(&Regex, &mut Cache) -> T) -> Result<T, String> {
         let regex = self.regex.as_ref().map_err(String::clone)?;
-        let search = |cache: &mut Cache| regex.search_half_with(cache, &Input::new(text).earliest(true)).is_some();
         let Some(mut search_cache) =
             self.search_cache.try_lock().ok().filter(|_| text.len() <= SHORT_INPUT_BYTES || self.bytes > LARGE_PATTERN_BYTES)
         else {
-            return Ok(search(&mut regex.create_cache()));
+            return Ok(search(regex, &mut regex.create_cache()));
         };
-        let found = search(search_cache.get_or_insert_with(|| regex.create_cache()));
+        let found = search(regex, search_cache.get_or_insert_with(|| regex.create_cache()));
         search_cache.take_if(|cache| cache.memory_usage() > self.bytes);
         Ok(found)
     }
@@ -97,9 +94,13 @@ impl PatternCache {
         Self { capacity_bytes, entries: RwLock::default() }
     }
 
+    fn lookup(&self, pattern: &str) -> Option<Arc<CompiledPattern>> {
+        self.entries.read().unwrap_or_else(PoisonError::into_inner).patterns.get(pattern).cloned()
+    }
+
     fn get(&self, pattern: &str) -> Arc<CompiledPattern> {
-        if let Some(compiled) = self.entries.read().unwrap_or_else(PoisonError::into_inner).patterns.get(pattern) {
-            return compiled.clone();
+        if let Some(compiled) = self.lookup(pattern) {
+            return compiled;
         }
         // Compile, and free evicted patterns, outside the lock.
         let compiled = Arc::new(CompiledPattern::new(pattern));
@@ -137,11 +138,5 @@ mod tests {
             compiled.search_cache.lock().unwrap().as_ref().map_or(0, Cache::memory_usage)
         });
         assert!((1..=compiled.bytes).contains(&left.max().unwrap()));
-    }
-
-    #[test]
-    fn crd_budget_counts_each_distinct_pattern_once() {
-        let fit = |sorts: usize| fits_crd_budget(&(0..10_000).map(|at| serde_json::json!({"pattern": (at % sorts).to_string()})).collect());
-        assert_eq!((fit(100), fit(10_000)), (true, false));
     }
 }

@@ -5,6 +5,7 @@
 
 use regex_automata::meta::Regex;
 use regex_automata::nfa::thompson::WhichCaptures;
+use regex_syntax::ast::{ErrorKind, Span};
 
 /// The size limit for one compiled pattern. A counted repetition copies its class, so `\p{L}{1,256}`, which is common for tags, exceeds the
 /// crate's default.
@@ -12,11 +13,11 @@ const MAX_COMPILED_BYTES: usize = 32 << 20;
 /// The approximate memory that parsing one Unicode class takes. Three bytes of pattern are enough to request one.
 const UNICODE_CLASS_BYTES: usize = 16 << 10;
 
-const TOO_LARGE: &str = "expression too large";
+const TOO_LARGE: &str = "error parsing regexp: expression too large";
 
-/// Compiles `pattern` and adds its size to `bytes`, also on failure, because a failed attempt takes as much time.
-pub(super) fn compile(pattern: &str, bytes: &mut usize) -> Result<Regex, String> {
-    let pattern = translate(pattern);
+/// Compiles a pattern and adds its size to `bytes`, also on failure, because a failed attempt takes as much time.
+pub(super) fn compile(source: &str, bytes: &mut usize) -> Result<Regex, String> {
+    let pattern = translate(source);
     // With case folding, any class can grow as large as a Unicode class, and folding is slow.
     let ignores_case = pattern.split("(?").skip(1).any(|flags| flags.trim_start_matches(['m', 's', 'u', 'x', 'R', 'U']).starts_with('i'));
     let folded = if ignores_case { pattern.matches('[').count() * 4 } else { 0 };
@@ -25,16 +26,40 @@ pub(super) fn compile(pattern: &str, bytes: &mut usize) -> Result<Regex, String>
         return Err(TOO_LARGE.to_owned());
     }
     *bytes += classes;
-    let parsed = regex_syntax::parse(&pattern).map_err(|error| match error {
-        regex_syntax::Error::Parse(error) => error.kind().to_string(),
-        regex_syntax::Error::Translate(error) => error.kind().to_string(),
-        other => other.to_string(),
-    })?;
+    let parsed = regex_syntax::parse(&pattern).map_err(|error| explain(&error, source, &pattern))?;
     // Capture groups are never read, and a search would track them for every state.
     let config = Regex::config().nfa_size_limit(Some(MAX_COMPILED_BYTES)).which_captures(WhichCaptures::Implicit);
     let built = Regex::builder().configure(config).build_from_hir(&parsed);
     *bytes += built.as_ref().map_or(MAX_COMPILED_BYTES, Regex::memory_usage);
     built.map_err(|_| TOO_LARGE.to_owned())
+}
+
+/// Words an error in the translated `pattern` as Go does for `source`.
+fn explain(error: &regex_syntax::Error, source: &str, pattern: &str) -> String {
+    let text = |span: &Span| pattern.get(span.start.offset..span.end.offset).unwrap_or(source);
+    let (problem, at) = match error {
+        regex_syntax::Error::Parse(error) => {
+            let rest = pattern.get(error.span().start.offset..).unwrap_or_default();
+            match error.kind() {
+                ErrorKind::GroupUnclosed => ("missing closing )", source),
+                ErrorKind::GroupUnopened => ("unexpected )", source),
+                ErrorKind::ClassUnclosed => ("missing closing ]", source.rfind('[').map_or(source, |start| &source[start..])),
+                ErrorKind::RepetitionMissing => ("missing argument to repetition operator", &rest[..rest.ceil_char_boundary(1)]),
+                ErrorKind::RepetitionCountInvalid | ErrorKind::DecimalInvalid => ("invalid repeat count", text(error.span())),
+                ErrorKind::ClassRangeInvalid | ErrorKind::ClassRangeLiteral => ("invalid character class range", text(error.span())),
+                ErrorKind::EscapeUnexpectedEof => ("trailing backslash at end of expression", ""),
+                ErrorKind::EscapeUnrecognized | ErrorKind::UnsupportedBackreference | ErrorKind::EscapeHexEmpty => {
+                    ("invalid escape sequence", text(error.span()))
+                }
+                ErrorKind::GroupNameInvalid | ErrorKind::GroupNameEmpty => ("invalid named capture", source),
+                ErrorKind::NestLimitExceeded(_) => ("expression nests too deeply", source),
+                _ => ("invalid or unsupported Perl syntax", text(error.span())),
+            }
+        }
+        regex_syntax::Error::Translate(error) => ("invalid character class range", text(error.span())),
+        _ => ("invalid or unsupported Perl syntax", source),
+    };
+    format!("error parsing regexp: {problem}: `{at}`")
 }
 
 /// A single element of a pattern.
@@ -206,7 +231,7 @@ mod tests {
     #[test]
     fn oversized_patterns_are_rejected() {
         for pattern in [r"\pL{1000}\pL{1000}", &r"\pL".repeat(100_000), &r"(?si)[ -\x{10FFFF}]".repeat(1000)] {
-            assert_eq!(compile(pattern, &mut 0).unwrap_err(), "expression too large");
+            assert_eq!(compile(pattern, &mut 0).unwrap_err(), TOO_LARGE);
         }
     }
 
