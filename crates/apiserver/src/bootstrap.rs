@@ -173,7 +173,7 @@ async fn ensure(
             if updated(existing.value(), wanted).is_none() {
                 return Ok(());
             }
-            bootstrap.pipeline.update_object(write, |old: &Object| Ok(updated(old.value(), wanted))).await.map(|_| ())
+            bootstrap.pipeline.update_object(write, |old| std::future::ready(Ok(updated(&old, wanted)))).await.map(|_| ())
         }
         Err(err) if err.is_not_found() => match bootstrap.pipeline.create_object(write, wanted.clone()).await {
             Err(err) if !err.is_already_exists() => Err(err),

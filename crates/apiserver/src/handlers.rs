@@ -2,7 +2,7 @@
 //!
 //! Handlers do no I/O. Built-in and custom resources differ only in where their data comes from.
 
-pub(crate) mod conversion;
+mod conversion;
 pub(crate) mod custom;
 mod fields;
 mod pod_subresources;

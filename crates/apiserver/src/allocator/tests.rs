@@ -140,13 +140,13 @@ async fn a_retry_reuses_or_releases_its_own_allocations() {
     ];
     for (ports_of, expected) in cases {
         api.create(SERVICES, &node_port("a", 30001)).await;
-        let attempts = AtomicUsize::new(0);
-        let create = |old: &tricorn_registry::Object| {
+        let (api, attempts) = (&api, &AtomicUsize::new(0));
+        let create = |old: Arc<Value>| async move {
             let attempt = attempts.fetch_add(1, Ordering::Relaxed);
-            let mut new = old.value().clone();
+            let mut new = Value::clone(&old);
             let ports = ports_of(attempt);
             if attempt == 0 {
-                tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(interfere(&api)));
+                interfere(api).await;
             }
             if !ports.is_null() {
                 new["spec"]["ports"] = ports;
@@ -159,9 +159,9 @@ async fn a_retry_reuses_or_releases_its_own_allocations() {
         let object = server.pipeline.update_object(write, create).await.unwrap();
         assert!(attempts.load(Ordering::Relaxed) > 1, "there was no conflict");
         assert_eq!(service_spec::used_ports(object.value()).iter().map(i64::to_string).collect::<Vec<_>>(), expected);
-        assert_eq!(ports(&api).await, expected);
+        assert_eq!(ports(api).await, expected);
         api.delete(&format!("{SERVICES}/a")).await;
-        assert!(ports(&api).await.is_empty());
+        assert!(ports(api).await.is_empty());
     }
     api.stop().await;
 }

@@ -2,14 +2,13 @@
 
 use super::CustomResources;
 use super::naming::{CrdNaming, NamingResult, resolve_names};
-use crate::context::RequestContext;
 use crate::handlers::custom::crd::{CLEANUP_FINALIZER, ESTABLISHED, TERMINATING, condition, crd_resource, holds};
 use crate::handlers::custom::stored_handler;
 use crate::handlers::{ResourceHandler, Target};
 use crate::object_meta;
 use crate::rest::WritePipeline;
-use crate::rest::options::{DeleteParameters, WriteParameters};
-use crate::rest::verbs::delete_object;
+use crate::rest::options::WriteParameters;
+use crate::rest::verbs::delete_with_definition;
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 use std::collections::HashSet;
@@ -17,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
-use tricorn_meta::{Status, UserInfo};
+use tricorn_meta::Status;
 use tricorn_registry::{Freshness, Object, Predicate, UpdateAction, Watch, WriteOptions};
 use tricorn_schema::kinds::is_protected_group;
 
@@ -211,17 +210,10 @@ async fn finalize(pipeline: &WritePipeline, crd: &Arc<Object>) -> Result<bool, S
 
 /// Deletes a batch of the objects that are not terminating yet. One failure does not stop the others.
 async fn delete_objects(pipeline: &WritePipeline, handler: &ResourceHandler, objects: Vec<Arc<Object>>) -> Result<(), Status> {
-    let context = &RequestContext::internal(UserInfo::new("system:apiserver", ["system:masters"]));
     let live = objects.into_iter().filter(|object| !object_meta::is_terminating(object.value()));
-    let deletions = live.take(MAX_DELETES_PER_PASS).map(|object| async move {
-        let target = Target { handler, subresource: "", namespace: object.namespace(), name: object.name() };
-        let parameters = DeleteParameters { uid: Some(object.uid().to_owned()), ..DeleteParameters::default() };
-        match delete_object(pipeline, context, target, &parameters).await {
-            // A conflict means that a new object has taken the name.
-            Err(err) if !matches!(err.code(), 404 | 409) => Err(err),
-            _ => Ok(()),
-        }
-    });
+    let deletions = live
+        .take(MAX_DELETES_PER_PASS)
+        .map(|object| async move { delete_with_definition(&pipeline.storage.registry, handler, &object).await });
     let results: Vec<_> = stream::iter(deletions).buffer_unordered(MAX_CONCURRENT_DELETES).collect().await;
     results.into_iter().collect()
 }

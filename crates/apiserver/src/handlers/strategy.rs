@@ -82,7 +82,7 @@ impl ResourceHandler {
         }
     }
 
-    /// Restores the parts of `old` that an update through `subresource` may not change. `old` comes from [`Self::with_current_schema`].
+    /// Restores the parts of `old` that an update through `subresource` may not change. `old` comes from [`Self::stored_to_internal`].
     pub(crate) fn prepare_for_update(&self, new: &mut Value, old: &Value, subresource: &str) {
         if let Some(confined) = pod_subresources::restrict_update(subresource, new, old) {
             *new = confined;
@@ -133,15 +133,6 @@ impl ResourceHandler {
         if lacks(new, old) || lacks(old, new) {
             let generation = old["metadata"]["generation"].as_i64().unwrap_or(0);
             new["metadata"]["generation"] = json!(generation + 1);
-        }
-    }
-
-    /// Prunes a validated custom object by the storage version's schema.
-    pub(crate) fn prune_for_storage(&self, value: &mut Value) {
-        if let Source::Custom(kind) = &self.source
-            && self.version != self.resource.storage_version
-        {
-            kind.prune_for_storage(value);
         }
     }
 

@@ -19,7 +19,6 @@ use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use tricorn_meta::{GroupVersionKind, Status};
 use tricorn_patch::{FieldSet, WriteContext, apply, from_scale, to_scale, track_update};
-use tricorn_registry::Object;
 use tricorn_schema::{SchemaNode, definition_name, definitions, find_type_mismatch, kinds, prune};
 
 pub(crate) async fn serve(
@@ -33,7 +32,7 @@ pub(crate) async fn serve(
     match context.info.verb.as_str() {
         "get" => {
             let object = pipeline.storage.registry.read(&handler.stored, target.namespace, target.name).await?;
-            respond::unstored(context, handler, StatusCode::OK, &scale(&paths, &handler.with_current_schema(object.value())))
+            respond::unstored(context, handler, StatusCode::OK, &scale(&paths, &*handler.stored_to_internal(&object).await?))
         }
         "update" | "patch" => {
             let bytes = request_body::read(request).await?;
@@ -61,13 +60,14 @@ async fn write(pipeline: &WritePipeline, context: &RequestContext, target: Targe
         }
         ScaleUpdate::Patch(patch, field_errors)
     };
-    let make = |old: &Object| {
-        let mut new = target.handler.with_current_schema(old.value()).into_owned();
+    let (parameters, sent) = (&parameters, &sent);
+    let make = |old: Arc<Value>| async move {
+        let mut new = Value::clone(&old);
         let mut before = scale(paths, &new);
         let path: Vec<&str> = paths.spec_replicas.iter().map(String::as_str).collect();
-        let managed = old.value()["metadata"].get("managedFields");
+        let managed = old["metadata"].get("managedFields");
         before["metadata"]["managedFields"] = to_scale(managed, &path)?.into();
-        let after = updated_scale(context, target, &parameters, &before, &sent)?;
+        let after = updated_scale(context, target, parameters, &before, sent)?;
         apply_to(target, paths, &mut new, &after)?;
         let managed = from_scale(managed, after["metadata"].get("managedFields"), &path, &target.handler.api_version())?;
         if let Some(metadata) = object_meta::metadata(&mut new) {
@@ -80,9 +80,9 @@ async fn write(pipeline: &WritePipeline, context: &RequestContext, target: Targe
     };
     // Scaling is an ordinary update of the object's spec.
     let plain = Target { subresource: "", ..target };
-    let write = Write { managed_fields: ManagedFields::Recorded, ..Write::new(context, plain, &parameters) };
+    let write = Write { managed_fields: ManagedFields::Recorded, ..Write::new(context, plain, parameters) };
     let object = pipeline.update_object(write, make).await?;
-    respond::unstored(context, target.handler, StatusCode::OK, &scale(paths, object.value()))
+    respond::unstored(context, target.handler, StatusCode::OK, &scale(paths, &*target.handler.stored_to_internal(&object).await?))
 }
 
 /// The Scale after the update or patch, with its `managedFields`.

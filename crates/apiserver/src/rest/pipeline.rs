@@ -1,7 +1,8 @@
 //! The write pipeline that every create, update, patch and apply goes through.
 //!
 //! The verb decodes and prunes the object. The pipeline then defaults and prepares it, records field ownership, runs the shared stages of
-//! `admit_and_validate`, and writes it in one transaction with its quota charges.
+//! `admit_and_validate`, converts it to the storage version, and writes it in one transaction with its quota charges. Until that
+//! conversion, objects are in the resource's internal version.
 
 pub(crate) mod checks;
 pub(crate) mod field_validation;
@@ -99,7 +100,7 @@ impl WritePipeline {
         Self { admission: Admission::new(storage.clone(), authorization.clone()), storage, authorization, allocator }
     }
 
-    /// Creates an object. `value` has been pruned and has passed [`checks::complete_from_url`].
+    /// Creates an object. `value` is in the internal version, has been pruned and has passed [`checks::complete_from_url`].
     pub(crate) async fn create_object(&self, write: Write<'_>, mut value: Value) -> Result<Arc<Object>, Status> {
         if object_meta::text(&value, "resourceVersion").parse::<u64>().is_ok_and(|version| version != 0) {
             return Err(Status::bad_request("resourceVersion should not be set on objects to be created"));
@@ -126,7 +127,7 @@ impl WritePipeline {
             if !write.context.is_patch() {
                 dedup_owner_references(write.context, &mut value, "");
             }
-            self.prepare(write, None, &mut value);
+            self.prepare(write, None, &mut value).await;
             handler.set_transition_times(&mut value, &Value::Null, "", object_meta::now());
             if handler.is("certificates.k8s.io", "certificatesigningrequests") {
                 object_meta::requester(&mut value, &write.context.user);
@@ -138,6 +139,7 @@ impl WritePipeline {
             let created = async {
                 let finished = self.admit_and_validate(write, None, value, &mut held).await;
                 let mut request = self.allocator.release_on_error(finished, &mut held).await?;
+                request.object = Some(handler.internal_to_storage(request.object.take().unwrap_or_default()).await?);
                 let mut write = write;
                 loop {
                     match self.store_new(write, &request).await {
@@ -172,23 +174,26 @@ impl WritePipeline {
     }
 
     /// Applies the kind's strategy and records field ownership. Values that the strategy only fills in get no owner.
-    fn prepare(&self, write: Write<'_>, old: Option<&Value>, new: &mut Value) {
+    async fn prepare(&self, write: Write<'_>, old: Option<&Value>, new: &mut Value) {
         let (handler, subresource) = (write.target.handler, write.target.subresource);
         let only_fills_in = handler.only_fills_in(subresource, old.is_none());
         if only_fills_in {
-            self.record_managed_fields(write, old, new);
+            self.record_managed_fields(write, old, new).await;
         }
         match old {
             None => handler.prepare_for_create(new),
             Some(old) => handler.prepare_for_update(new, old, subresource),
         }
         if !only_fills_in {
-            self.record_managed_fields(write, old, new);
+            self.record_managed_fields(write, old, new).await;
         }
     }
 
-    fn record_managed_fields(&self, write: Write<'_>, old: Option<&Value>, new: &mut Value) {
+    async fn record_managed_fields(&self, write: Write<'_>, old: Option<&Value>, new: &mut Value) {
         match write.managed_fields {
+            ManagedFields::Record if write.target.handler.has_conversion_webhook() => {
+                Box::pin(self.track_through_webhook(write.target, old, new, write.parameters)).await;
+            }
             ManagedFields::Record => self.track_managed_fields(write.target, old, new, write.parameters),
             ManagedFields::Recorded => {}
             ManagedFields::Drop => drop_managed_fields(new),
@@ -211,23 +216,21 @@ impl WritePipeline {
         }
     }
 
-    /// The stages that every create, update, patch and apply goes through, in order. The result holds the object to store.
-    ///
-    /// For an update, `old` is the stored object and its form with the current schema's defaults and pruning applied.
+    /// The stages that every create, update, patch and apply goes through, in order. The result holds the admitted object.
     async fn admit_and_validate<'a>(
         &self,
         write: Write<'a>,
-        old: Option<(&Object, &Value)>,
+        old: Option<&Arc<Value>>,
         new: Value,
         held: &mut HeldAllocations,
     ) -> Result<AdmissionAttributes<'a>, Status> {
         let Write { context, target, parameters, .. } = write;
         let Target { handler, subresource, .. } = target;
-        let stored = old.map(|(stored, _)| stored.value());
+        let stored = old.map(Arc::as_ref);
         let operation = if old.is_some() { Operation::Update } else { Operation::Create };
         let mut request = Admission::request(context, target, operation, parameters.dry_run);
         request.object = Some(new);
-        request.old_object = old.map(|(stored, _)| stored.shared_value());
+        request.old_object = old.cloned();
 
         self.admission.mutate(&mut request).await?;
         let mut new = request.object.take().unwrap_or_default();
@@ -240,7 +243,7 @@ impl WritePipeline {
 
         let validate = || match old {
             None => handler.validate_create(&new),
-            Some((_, defaulted)) => handler.validate_update(&new, defaulted, subresource),
+            Some(old) => handler.validate_update(&new, old, subresource),
         };
         let mut errors = handler.run_validation(validate).await;
         errors.extend(self.admission.check_admin_access(target, stored, &new).await?);
@@ -251,17 +254,18 @@ impl WritePipeline {
 
         request.object = Some(new);
         self.admission.validate(context, &mut request).await?;
-        request.object.iter_mut().for_each(|new| handler.prune_for_storage(new));
         Ok(request)
     }
 
-    /// Updates an object. `make` turns the current object into the new one, or returns `None` for no change.
+    /// Updates an object. `make` turns the current object into the new one, or returns `None` for no change. Both are in the internal
+    /// version.
     ///
     /// After a conflict, `make` is called again, and allocations of earlier attempts are reused. If the update deletes the object by
     /// removing its last finalizer, the result is the object as updated.
-    pub(crate) async fn update_object<M>(&self, mut write: Write<'_>, make: M) -> Result<Arc<Object>, Status>
+    pub(crate) async fn update_object<M, F>(&self, mut write: Write<'_>, make: M) -> Result<Arc<Object>, Status>
     where
-        M: Fn(&Object) -> Result<Option<Value>, Status> + Send + Sync,
+        M: Fn(Arc<Value>) -> F + Send + Sync,
+        F: Future<Output = Result<Option<Value>, Status>> + Send,
     {
         loop {
             match self.try_update(write, &make).await {
@@ -271,9 +275,10 @@ impl WritePipeline {
         }
     }
 
-    async fn try_update<M>(&self, write: Write<'_>, make: &M) -> Result<Arc<Object>, Status>
+    async fn try_update<M, F>(&self, write: Write<'_>, make: &M) -> Result<Arc<Object>, Status>
     where
-        M: Fn(&Object) -> Result<Option<Value>, Status> + Send + Sync,
+        M: Fn(Arc<Value>) -> F + Send + Sync,
+        F: Future<Output = Result<Option<Value>, Status>> + Send,
     {
         let target = write.target;
         // Attempts are sequential. The lock only lets the closure mutate this state.
@@ -283,9 +288,10 @@ impl WritePipeline {
             let changing = Box::pin(async move {
                 let mut attempt = attempt.lock().await;
                 attempt.last = None;
-                match make(&old)? {
+                let before = target.handler.stored_to_internal(&old).await?;
+                match make(before.clone()).await? {
                     Some(new) => {
-                        let finished = self.finish_update(write, &old, new, &mut attempt).await;
+                        let finished = self.finish_update(write, &old, &before, new, &mut attempt).await;
                         self.allocator.release_on_error(finished, &mut attempt.held).await
                     }
                     None => Ok(UpdateAction::Keep),
@@ -309,11 +315,12 @@ impl WritePipeline {
         }
     }
 
-    /// Runs one update attempt from `old` to `new`, and returns the step for the store.
+    /// Runs one update attempt from `old` to `new`, and returns the step for the store. `before` is `old` in the internal version.
     fn finish_update<'a>(
         &'a self,
         write: Write<'a>,
         old: &'a Arc<Object>,
+        before: &'a Arc<Value>,
         mut new: Value,
         attempt: &'a mut UpdateState,
     ) -> BoxFuture<'a, Result<UpdateAction, Status>> {
@@ -321,25 +328,24 @@ impl WritePipeline {
             let Write { context, target, .. } = write;
             let handler = target.handler;
             check_identity(write, old, &new)?;
-            object_meta::update(&mut new, old.value(), target.subresource);
+            object_meta::update(&mut new, before, target.subresource);
             handler.default(&mut new);
             if !context.is_patch() {
                 dedup_owner_references(context, &mut new, "");
             }
-            let before = handler.with_current_schema(old.value());
-            self.prepare(write, Some(&before), &mut new);
+            self.prepare(write, Some(before), &mut new).await;
             // After ownership has been recorded, so that these timestamps get no owner.
-            handler.set_transition_times(&mut new, old.value(), target.subresource, object_meta::now());
-            let mut request = self.admit_and_validate(write, Some((old, &before)), new, &mut attempt.held).await?;
-            let new = request.new_object();
-            if object_meta::is_terminating(old.value()) && object_meta::is_removable(new) {
+            handler.set_transition_times(&mut new, before, target.subresource, object_meta::now());
+            let mut request = self.admit_and_validate(write, Some(before), new, &mut attempt.held).await?;
+            if object_meta::is_terminating(before) && object_meta::is_removable(request.new_object()) {
                 let step = self.allocator.delete_step(target, old).await?;
                 if matches!(step, UpdateAction::Delete) {
                     attempt.last = request.object.take().map(|last| object_meta::versioned(last, old.revision()));
                 }
                 return Ok(step);
             }
-            if is_unchanged(old.value(), new) {
+            request.object = Some(handler.internal_to_storage(request.object.take().unwrap_or_default()).await?);
+            if is_unchanged(old.value(), request.new_object()) {
                 return Ok(UpdateAction::Keep);
             }
             let charged = self.admission.charge(&request).await?;

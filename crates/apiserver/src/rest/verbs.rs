@@ -9,7 +9,7 @@ mod patch;
 mod update;
 mod watch;
 
-pub(crate) use delete::delete_object;
+pub(crate) use delete::{delete_object, delete_with_definition};
 pub(crate) use patch::Patch;
 pub(crate) use watch::Watches;
 
@@ -21,9 +21,10 @@ use crate::handlers::ResourceHandler;
 use crate::http::{HandlerResult, request_body};
 use axum::body::Body;
 use futures::future::BoxFuture;
-use http::Request;
+use http::{Request, StatusCode};
 use std::sync::Arc;
 use tricorn_meta::{Status, field, names};
+use tricorn_registry::Object;
 
 /// Rejects a request whose verb, `Accept` header or name the resource does not support. Call it before [`serve`].
 pub(crate) fn check_request(context: &RequestContext, handler: &ResourceHandler) -> Result<(), Status> {
@@ -44,6 +45,11 @@ pub(crate) fn check_request(context: &RequestContext, handler: &ResourceHandler)
         return Err(Status::bad_request(format!("Name parameter invalid: {name}: {}", wrong.join(";"))));
     }
     Ok(())
+}
+
+/// Responds with a stored object in the version that the request named.
+async fn respond_with(context: &RequestContext, handler: &ResourceHandler, code: StatusCode, object: Arc<Object>) -> HandlerResult {
+    respond::object(context, handler, code, &*handler.converted(object).await?)
 }
 
 /// Serves a verb on a stored resource, or on a subresource that updates the same object, such as `status`.

@@ -465,7 +465,7 @@ mod tests {
             let newer = served(crd).remove(1);
             assert_eq!(newer.to_served_version(&crown(&stored))["spec"], served_form, "{strategy}");
             let mut written = crown(&sent);
-            newer.prune_for_storage(&mut written);
+            newer.custom_kind().unwrap().prune_for_storage(&mut written);
             assert_eq!(written["spec"], kept, "{strategy}");
         }
     }

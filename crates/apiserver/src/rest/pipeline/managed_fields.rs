@@ -2,19 +2,43 @@
 
 use super::WritePipeline;
 use crate::codec::decode::cannot_be_handled;
-use crate::handlers::{HandlerTable, ResourceHandler, Target, conversion};
+use crate::handlers::{HandlerTable, ResourceHandler, Target};
 use crate::object_meta;
 use crate::rest::options::WriteParameters;
+use parking_lot::Mutex;
 use serde_json::Value;
 use std::sync::Arc;
-use tricorn_meta::{Status, gvk};
+use tricorn_meta::Status;
 use tricorn_patch::{VersionConverter, VersionedSchema, WriteContext, apply, reset_custom_fields, reset_fields, track_update};
 use tricorn_schema::SchemaNode;
+
+/// The limit on webhook calls for the field ownership of one write. Each version that has a field manager takes up to five.
+const MAX_OWNERSHIP_CONVERSIONS: usize = 64;
 
 /// The versions of a handler's resource. For custom resources they include unserved ones, whose managers still own their fields.
 struct ServedVersions<'a> {
     handler: &'a ResourceHandler,
     all: Arc<HandlerTable>,
+    /// The objects that a webhook has converted for this write, each with its result.
+    converted: Vec<(Value, Value)>,
+    /// The first object that was needed in another version and is not in `converted`, and that version.
+    missing: Mutex<Option<(Value, String)>>,
+}
+
+impl ServedVersions<'_> {
+    /// Runs `work`, which cannot wait for a webhook. If it needed a conversion, calls the webhook and runs `work` again.
+    async fn with_conversions<T>(mut self, work: impl Fn(&Self) -> T) -> Result<T, Status> {
+        while self.converted.len() <= MAX_OWNERSHIP_CONVERSIONS {
+            let result = work(&self);
+            let Some((object, api_version)) = self.missing.get_mut().take() else { return Ok(result) };
+            let converted = self.handler.convert(object.clone(), &api_version).await?;
+            self.converted.push((object, converted));
+        }
+        Err(Status::internal(format_args!(
+            "tracking field ownership takes more than {MAX_OWNERSHIP_CONVERSIONS} conversions; remove entries of old versions from \
+             metadata.managedFields"
+        )))
+    }
 }
 
 impl VersionConverter for ServedVersions<'_> {
@@ -26,11 +50,14 @@ impl VersionConverter for ServedVersions<'_> {
     }
 
     fn convert(&self, object: &Value, api_version: &str) -> Value {
-        let mut object = object.clone();
-        if object_meta::api_version(&object) != api_version {
-            let (group, version) = gvk::split_api_version(api_version);
-            conversion::convert(&mut object, group, version);
+        if self.handler.has_conversion_webhook() && object_meta::api_version(object) != api_version {
+            match self.converted.iter().find(|(from, to)| object_meta::api_version(to) == api_version && from == object) {
+                Some((_, converted)) => return converted.clone(),
+                None => drop(self.missing.lock().get_or_insert_with(|| (object.clone(), api_version.to_owned()))),
+            }
         }
+        let mut object = object.clone();
+        self.handler.convert_locally(&mut object, api_version);
         object
     }
 }
@@ -58,40 +85,50 @@ impl Target<'_> {
 
 impl WritePipeline {
     fn served<'a>(&self, handler: &'a ResourceHandler) -> ServedVersions<'a> {
-        ServedVersions { handler, all: self.storage.handlers.load_full() }
+        ServedVersions { handler, all: self.storage.handlers.load_full(), converted: Vec::new(), missing: Mutex::default() }
     }
 
-    /// Updates `managedFields` of `new` for a write that is not an apply.
+    /// Updates `managedFields` of `new` for a write that is not an apply. It calls no webhook.
     pub(crate) fn track_managed_fields(&self, target: Target<'_>, old: Option<&Value>, new: &mut Value, parameters: &WriteParameters) {
-        let served = self.served(target.handler);
-        let kind = VersionedSchema::new(target.handler.node(), &served);
-        target.as_writer(parameters, |writer| {
-            let is_request_version = |value: &Value| object_meta::api_version(value) == writer.api_version;
-            if is_request_version(new) && old.is_none_or(is_request_version) {
-                return track_update(kind, old, new, writer);
-            }
-            // A manager owns fields in the version that it wrote in, whatever the storage version is.
-            let old = old.map(|old| served.convert(old, writer.api_version));
-            let mut served_form = served.convert(new, writer.api_version);
-            track_update(kind, old.as_ref(), &mut served_form, writer);
-            let managed = object_meta::metadata(&mut served_form).and_then(|metadata| metadata.shift_remove("managedFields"));
-            if let Some(metadata) = object_meta::metadata(new) {
-                object_meta::put_field(metadata, "managedFields", managed);
-            }
+        track(&self.served(target.handler), target, old, new, parameters);
+    }
+
+    /// Like [`Self::track_managed_fields`], for a resource with a conversion webhook.
+    ///
+    /// As upstream, the write does not fail with the webhook. Managers of other versions then lose only the fields that changed under the
+    /// same path.
+    pub(super) async fn track_through_webhook(
+        &self,
+        target: Target<'_>,
+        old: Option<&Value>,
+        new: &mut Value,
+        parameters: &WriteParameters,
+    ) {
+        let sent = &*new;
+        let tracked = self.served(target.handler).with_conversions(|served| {
+            let mut tracked = sent.clone();
+            track(served, target, old, &mut tracked, parameters);
+            tracked
         });
+        match tracked.await {
+            Ok(tracked) => *new = tracked,
+            Err(_) => self.track_managed_fields(target, old, new, parameters),
+        }
     }
 
     /// Applies `configuration` to `live` and returns the result with its `managedFields`. All three are in the request's version.
-    pub(crate) fn applied(
+    pub(crate) async fn applied(
         &self,
         target: Target<'_>,
         live: Option<&Value>,
         configuration: &Value,
         parameters: &WriteParameters,
     ) -> Result<Value, Status> {
-        let served = self.served(target.handler);
-        let kind = VersionedSchema::new(target.handler.node(), &served);
-        let mut new = target.as_writer(parameters, |writer| apply(kind, live, configuration, writer, parameters.force))?;
+        let merged = self.served(target.handler).with_conversions(|served| {
+            let kind = VersionedSchema::new(target.handler.node(), served);
+            target.as_writer(parameters, |writer| apply(kind, live, configuration, writer, parameters.force))
+        });
+        let mut new = merged.await??;
         if let Some(kind) = target.handler.custom_kind() {
             kind.prune_applied(&mut new);
         }
@@ -101,6 +138,24 @@ impl WritePipeline {
             None => Ok(new),
         }
     }
+}
+
+fn track(served: &ServedVersions<'_>, target: Target<'_>, old: Option<&Value>, new: &mut Value, parameters: &WriteParameters) {
+    let kind = VersionedSchema::new(target.handler.node(), served);
+    target.as_writer(parameters, |writer| {
+        let is_request_version = |value: &Value| object_meta::api_version(value) == writer.api_version;
+        if is_request_version(new) && old.is_none_or(is_request_version) {
+            return track_update(kind, old, new, writer);
+        }
+        // A manager owns fields in the version that it wrote in, whatever the internal version is.
+        let old = old.map(|old| served.convert(old, writer.api_version));
+        let mut served_form = served.convert(new, writer.api_version);
+        track_update(kind, old.as_ref(), &mut served_form, writer);
+        let managed = object_meta::metadata(&mut served_form).and_then(|metadata| metadata.shift_remove("managedFields"));
+        if let Some(metadata) = object_meta::metadata(new) {
+            object_meta::put_field(metadata, "managedFields", managed);
+        }
+    });
 }
 
 #[cfg(test)]

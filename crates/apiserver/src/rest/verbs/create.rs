@@ -1,7 +1,7 @@
 //! The `create` verb.
 
-use crate::codec::decode::Document;
-use crate::codec::{decode, respond};
+use super::respond_with;
+use crate::codec::decode::{self, Document};
 use crate::context::RequestContext;
 use crate::handlers::{ResourceHandler, Target};
 use crate::http::HandlerResult;
@@ -17,7 +17,7 @@ pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, ha
     let target = Target::new(handler, context);
     complete_from_url(target, &mut value)?;
     prune(context, handler, &parameters, &mut value, &duplicates)?;
-    let value = handler.to_storage_version(value);
+    let value = handler.served_to_internal(value);
     let object = pipeline.create_object(Write::new(context, target, &parameters), value).await?;
-    respond::object(context, handler, StatusCode::CREATED, &object)
+    respond_with(context, handler, StatusCode::CREATED, object).await
 }

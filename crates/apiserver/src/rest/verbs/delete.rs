@@ -1,5 +1,6 @@
 //! The `delete` verb: immediate, after a grace period, or once the finalizers are gone.
 
+use super::respond_with;
 use crate::allocator::HeldAllocations;
 use crate::codec::{decode, respond};
 use crate::context::RequestContext;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use tricorn_admission::Operation;
 use tricorn_meta::json::list;
 use tricorn_meta::{Status, StatusDetails, Timestamp};
-use tricorn_registry::{Object, UpdateAction};
+use tricorn_registry::{Object, Registry, UpdateAction, WriteOptions};
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
@@ -49,7 +50,7 @@ pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, ha
     }
     // Upstream returns 202 only for `orphanDependents=false`, for compatibility with old clients.
     let code = if !gone && parameters.cascades { StatusCode::ACCEPTED } else { StatusCode::OK };
-    respond::object(context, handler, code, &object)
+    respond_with(context, handler, code, object).await
 }
 
 /// Deletes one object or marks it for deletion, and returns its last state.
@@ -65,7 +66,7 @@ pub(crate) fn delete_object<'a>(
         let change = |old: Arc<Object>| async move {
             check_preconditions(target, &old, parameters)?;
             let mut request = Admission::request(context, target, Operation::Delete, parameters.dry_run);
-            request.old_object = Some(old.shared_value());
+            request.old_object = Some(handler.stored_to_internal(&old).await?);
             pipeline.admission.mutate(&mut request).await?;
             pipeline.admission.validate(context, &mut request).await?;
             let step = match plan(handler, &handler.with_current_schema(old.value()), parameters) {
@@ -96,6 +97,20 @@ pub(crate) fn delete_object<'a>(
         }
         Ok(object)
     })
+}
+
+/// Deletes an object of a terminating CRD, or marks it if it has finalizers. As upstream, admission does not see this. Nor is the object
+/// converted, so a CRD can be deleted after the operator that served its webhooks is gone.
+pub(crate) async fn delete_with_definition(registry: &Registry, handler: &ResourceHandler, object: &Object) -> Result<(), Status> {
+    let change = |current: Arc<Object>| async move {
+        // A new object may have taken the name.
+        let is_same = current.uid() == object.uid();
+        Ok(if is_same { plan(handler, current.value(), &DeleteParameters::default()) } else { UpdateAction::Keep })
+    };
+    match registry.guaranteed_update(&handler.stored, object.namespace(), object.name(), WriteOptions::default(), change).await {
+        Err(err) if !err.is_not_found() => Err(err),
+        _ => Ok(()),
+    }
 }
 
 /// Removes a pod that was just marked with no grace period, unless a finalizer has been added since. Returns its last state.

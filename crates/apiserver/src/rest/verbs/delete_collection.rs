@@ -1,17 +1,17 @@
 //! The `deletecollection` verb.
 
 use super::delete::{delete_object, warn_of_orphans};
+use super::list;
 use crate::codec::{decode, respond};
 use crate::context::RequestContext;
 use crate::handlers::{ResourceHandler, Target};
 use crate::http::HandlerResult;
-use crate::rest::options::{DeleteParameters, ListParameters};
+use crate::rest::options::DeleteParameters;
 use crate::rest::pipeline::WritePipeline;
-use crate::rest::selectors;
 use futures::StreamExt;
 use std::sync::{Arc, OnceLock};
 use tricorn_meta::Status;
-use tricorn_registry::{ListOutcome, ListQuery, Object};
+use tricorn_registry::{ListOutcome, Object};
 
 /// This many objects are deleted at a time.
 const MAX_CONCURRENT_DELETES: usize = 16;
@@ -25,15 +25,7 @@ pub(crate) async fn serve(
     let options = decode::delete_options(context, bytes)?;
     let parameters = DeleteParameters::parse(&context.query, &options)?;
     warn_of_orphans(context, handler, &parameters);
-    let list = ListParameters::parse(&context.query, false)?;
-    let query = ListQuery {
-        namespace: Some(context.info.namespace.clone()).filter(|namespace| handler.namespaced && !namespace.is_empty()),
-        version: list.version,
-        limit: list.limit,
-        continuation: list.continuation,
-        predicate: selectors::predicate(context, handler)?,
-    };
-    let listing = match pipeline.storage.registry.list(&handler.stored, &query).await? {
+    let listing = match list::page(&pipeline.storage.registry, context, handler).await? {
         ListOutcome::Page(listing) => listing,
         ListOutcome::Expired { message, .. } => return Err(Status::expired(message)),
     };

@@ -1,6 +1,6 @@
 //! The `get` verb.
 
-use crate::codec::respond;
+use super::respond_with;
 use crate::context::RequestContext;
 use crate::handlers::ResourceHandler;
 use crate::http::HandlerResult;
@@ -16,5 +16,5 @@ pub(crate) async fn serve(registry: &Registry, context: &RequestContext, handler
     let info = &context.info;
     let version = options::get_version(&context.query)?;
     let object = registry.get(&handler.stored, &info.namespace, &info.name, version).await?;
-    respond::object(context, handler, StatusCode::OK, &object)
+    respond_with(context, handler, StatusCode::OK, object).await
 }

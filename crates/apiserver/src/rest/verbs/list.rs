@@ -11,16 +11,7 @@ use tricorn_meta::Status;
 use tricorn_registry::{ListOutcome, ListQuery, Registry};
 
 pub(crate) async fn serve(registry: &Registry, context: &RequestContext, handler: &Arc<ResourceHandler>) -> HandlerResult {
-    let parameters = ListParameters::parse(&context.query, false)?;
-    let namespace = Some(context.info.namespace.clone()).filter(|namespace| handler.namespaced && !namespace.is_empty());
-    let query = ListQuery {
-        namespace,
-        version: parameters.version,
-        limit: parameters.limit,
-        continuation: parameters.continuation,
-        predicate: selectors::predicate(context, handler)?,
-    };
-    match registry.list(&handler.stored, &query).await? {
+    match page(registry, context, handler).await? {
         ListOutcome::Page(listing) => respond::list(context, handler, listing),
         ListOutcome::Expired { message, token } => {
             let err = Status::expired(message);
@@ -29,6 +20,19 @@ pub(crate) async fn serve(registry: &Registry, context: &RequestContext, handler
             respond::value(context, http::StatusCode::GONE, &body)
         }
     }
+}
+
+/// Lists the objects that the request's namespace, selectors and paging parameters select.
+pub(super) async fn page(registry: &Registry, context: &RequestContext, handler: &Arc<ResourceHandler>) -> Result<ListOutcome, Status> {
+    let parameters = ListParameters::parse(&context.query, false)?;
+    let query = ListQuery {
+        namespace: Some(context.info.namespace.clone()).filter(|namespace| handler.namespaced && !namespace.is_empty()),
+        version: parameters.version,
+        limit: parameters.limit,
+        continuation: parameters.continuation,
+        predicate: selectors::predicate(context, handler)?,
+    };
+    registry.list(&handler.stored, &query).await
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The `patch` verb: JSON patch, merge patch, strategic merge patch and server-side apply.
 
-use crate::codec::decode::Document;
-use crate::codec::{decode, respond};
+use super::respond_with;
+use crate::codec::decode::{self, Document};
 use crate::context::RequestContext;
 use crate::handlers::{ResourceHandler, Target};
 use crate::http::{HandlerResult, request_body};
@@ -12,10 +12,10 @@ use crate::rest::pipeline::field_validation::{read, report_field_errors, unknown
 use crate::rest::pipeline::{ManagedFields, Write, WritePipeline};
 use http::StatusCode;
 use serde_json::Value;
+use std::sync::Arc;
 use tricorn_meta::json::format_like_go;
 use tricorn_meta::{FieldError, FieldPath, GroupVersionKind, Status};
 use tricorn_patch::{json_patch, merge_patch, strategic_merge};
-use tricorn_registry::Object;
 use tricorn_schema::{SchemaNode, TypeMismatch};
 
 /// The media types that a patch may have.
@@ -145,20 +145,21 @@ pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, ha
             serve_apply(pipeline, context, target, applied, &parameters).await
         }
         patch => {
-            let make = |old: &Object| {
-                let mut new = handler.to_served_version(old.value());
+            let (patch, parameters, field_errors) = (&patch, &parameters, &field_errors);
+            let make = |old: Arc<Value>| async move {
+                let mut new = handler.internal_to_served(&old);
                 patch.change(handler.node(), &mut new)?;
                 check_named(target, &new)?;
                 complete_from_url(target, &mut new)?;
-                let wrong = read(context, handler, &parameters, &mut new, &field_errors).err();
+                let wrong = read(context, handler, parameters, &mut new, field_errors).err();
                 if let Some(why) = wrong {
-                    return Err(patch.refused(handler.node(), handler.to_served_version(old.value()), handler.mismatch(&new), why));
+                    return Err(patch.refused(handler.node(), handler.internal_to_served(&old), handler.mismatch(&new), why));
                 }
                 check_versioned(target, &new)?;
-                Ok(Some(handler.to_storage_version(new)))
+                Ok(Some(handler.served_to_internal(new)))
             };
-            let object = pipeline.update_object(Write::new(context, target, &parameters), make).await?;
-            respond::object(context, handler, StatusCode::OK, &object)
+            let object = pipeline.update_object(Write::new(context, target, parameters), make).await?;
+            respond_with(context, handler, StatusCode::OK, object).await
         }
     }
 }
@@ -179,17 +180,17 @@ async fn serve_apply(
     // Nothing is pruned: unknown fields make an apply fail.
     complete_from_url(target, &mut applied)?;
     let applied = &applied;
-    let make = |old: &Object| {
-        let served_form = handler.to_served_version(old.value());
-        let new = pipeline.applied(target, Some(&served_form), applied, parameters)?;
-        Ok(Some(handler.to_storage_version(new)))
+    let make = |old: Arc<Value>| async move {
+        let served_form = handler.internal_to_served(&old);
+        let new = pipeline.applied(target, Some(&served_form), applied, parameters).await?;
+        Ok(Some(handler.served_to_internal(new)))
     };
     let write = Write { managed_fields: ManagedFields::Recorded, ..Write::new(context, target, parameters) };
     // Two attempts, since another client may create the object between the 404 and our create.
     for _ in 0..2 {
         match pipeline.update_object(write, make).await {
             Err(err) if err.is_not_found() && target.subresource.is_empty() => {}
-            updated => return respond::object(context, handler, StatusCode::OK, &*updated?),
+            updated => return respond_with(context, handler, StatusCode::OK, updated?).await,
         }
         let uid = object_meta::text(applied, "uid");
         if !uid.is_empty() {
@@ -203,10 +204,10 @@ async fn serve_apply(
         // An update can take the name from the URL, but a create needs it in the object.
         named.clone()?;
         pipeline.authorization.authorize_create(context)?;
-        let value = handler.to_storage_version(pipeline.applied(target, None, applied, parameters)?);
+        let value = handler.served_to_internal(pipeline.applied(target, None, applied, parameters).await?);
         match pipeline.create_object(write, object_meta::unversioned(value)).await {
             Err(err) if err.is_already_exists() => {}
-            created => return respond::object(context, handler, StatusCode::CREATED, &*created?),
+            created => return respond_with(context, handler, StatusCode::CREATED, created?).await,
         }
     }
     Err(Status::conflict(

@@ -1,7 +1,7 @@
 //! The `update` verb, for an object or a subresource such as its status.
 
-use crate::codec::decode::Document;
-use crate::codec::{decode, respond};
+use super::respond_with;
+use crate::codec::decode::{self, Document};
 use crate::context::RequestContext;
 use crate::handlers::{ResourceHandler, Target};
 use crate::http::HandlerResult;
@@ -11,8 +11,8 @@ use crate::rest::pipeline::checks::{check_named, check_versioned, complete_from_
 use crate::rest::pipeline::field_validation::prune;
 use crate::rest::pipeline::{Write, WritePipeline};
 use http::StatusCode;
+use std::future::ready;
 use tricorn_meta::Status;
-use tricorn_registry::Object;
 
 pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, handler: &ResourceHandler, bytes: &[u8]) -> HandlerResult {
     let parameters = WriteParameters::parse(context)?;
@@ -21,11 +21,11 @@ pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, ha
     check_named(target, &value)?;
     complete_from_url(target, &mut value)?;
     prune(context, handler, &parameters, &mut value, &duplicates)?;
-    let value = handler.to_storage_version(value);
-    let make = |_: &Object| check_versioned(target, &value).map(|()| Some(value.clone()));
+    let value = handler.served_to_internal(value);
+    let make = |_| ready(check_versioned(target, &value).map(|()| Some(value.clone())));
     let write = Write::new(context, target, &parameters);
     match pipeline.update_object(write, make).await {
-        Ok(object) => respond::object(context, handler, StatusCode::OK, &object),
+        Ok(object) => respond_with(context, handler, StatusCode::OK, object).await,
         Err(err) if err == Status::not_found(&handler.stored.group, &handler.stored.plural, target.name) => {
             let uid = object_meta::text(&value, "uid");
             if !uid.is_empty() {
@@ -40,9 +40,9 @@ pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, ha
             match pipeline.create_object(write, object_meta::unversioned(value.clone())).await {
                 // Another request created it meanwhile.
                 Err(err) if err.is_already_exists() => {
-                    respond::object(context, handler, StatusCode::OK, &*pipeline.update_object(write, make).await?)
+                    respond_with(context, handler, StatusCode::OK, pipeline.update_object(write, make).await?).await
                 }
-                created => respond::object(context, handler, StatusCode::CREATED, &*created?),
+                created => respond_with(context, handler, StatusCode::CREATED, created?).await,
             }
         }
         Err(err) => Err(err),
