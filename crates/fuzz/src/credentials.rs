@@ -66,7 +66,7 @@ pub fn tokens() -> Result<Vec<Vec<u8>>> {
     let seconds = i64::try_from((NOW + DAY).as_secs())?;
     let claims = Claims { aud: vec!["a".to_owned()], exp: seconds, iss: ISSUER.to_owned(), ..Claims::default() };
     let join = JoinToken { authority_hash: "ab".repeat(32), role: Role::Agent, secret: "sesame".to_owned() };
-    let page = ContinueToken { revision: Some(7), start: "default/name\0".to_owned() };
+    let page = ContinueToken { revision: Some(7), start: "default/name\0".to_owned(), issued: Some(1) };
     Ok([key.sign(&claims)?, join.to_string(), page.encode()].map(String::into_bytes).to_vec())
 }
 

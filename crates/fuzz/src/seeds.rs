@@ -261,7 +261,7 @@ pub fn patches() -> Result<Vec<Vec<u8>>> {
 
 /// Selectors, quantities and times.
 pub fn words() -> Result<Vec<Vec<u8>>> {
-    let token = tricorn_registry::ContinueToken { revision: Some(17), start: "default/a\0".to_owned() }.encode();
+    let token = tricorn_registry::ContinueToken { revision: Some(17), start: "default/a\0".to_owned(), issued: Some(1) }.encode();
     let words = [
         token.as_str(),
         "a=b,c!=d,e in (f, g),h notin (i),j,!k",

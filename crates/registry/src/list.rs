@@ -1,6 +1,6 @@
 //! List queries and their pagination.
 
-use crate::continue_token::ContinueToken;
+use crate::continue_token::{ContinueToken, now_seconds};
 use crate::keys::StoredResource;
 use crate::object::Object;
 use crate::predicate::Predicate;
@@ -94,7 +94,8 @@ impl PageBuilder<'_> {
             if query.predicate.is_all() { objects.count() } else { usize::from(objects.any(|object| query.predicate.matches(object))) };
         if left > 0 {
             let last = page.objects.last().map(|object| object.key().trim_start_matches(self.prefix).to_owned()).unwrap_or_default();
-            page.continuation = Some(ContinueToken { revision: Some(self.revision), start: last + "\0" });
+            let issued = query.continuation.as_ref().and_then(|previous| previous.issued).unwrap_or_else(now_seconds);
+            page.continuation = Some(ContinueToken { revision: Some(self.revision), start: last + "\0", issued: Some(issued) });
             page.remaining = query.predicate.is_all().then_some(left);
         }
         page
@@ -112,7 +113,7 @@ pub(crate) fn start_key(resource: &StoredResource, query: &ListQuery) -> String 
 pub enum ListOutcome {
     /// The page.
     Page(ListPage),
-    /// The revision of the first page has been compacted.
+    /// The continue token is too old, or its revision has been compacted.
     Expired {
         /// The error message for the client.
         message: &'static str,
@@ -121,8 +122,16 @@ pub enum ListOutcome {
     },
 }
 
-/// kube-apiserver's message for a continue token whose revision is compacted.
-pub(crate) const CONTINUE_EXPIRED_MESSAGE: &str = "The provided continue parameter is too old to display a consistent list result. \
+impl ListOutcome {
+    /// The outcome for an expired continue token.
+    pub(crate) fn expired(token: &ContinueToken) -> Self {
+        let token = ContinueToken { revision: None, start: token.start.clone(), issued: None }.encode();
+        Self::Expired { message: CONTINUE_EXPIRED_MESSAGE, token }
+    }
+}
+
+/// kube-apiserver's message for an expired continue token.
+const CONTINUE_EXPIRED_MESSAGE: &str = "The provided continue parameter is too old to display a consistent list result. \
     You can start a new list without the continue parameter, or use the continue token in this response to retrieve the remainder of the results. \
     Continuing with the provided token results in an inconsistent list - objects that were created, modified, or deleted between the time the first \
     chunk was returned and now may show up in the list.";

@@ -1,13 +1,13 @@
 //! The [`Registry`], with its gets, lists and watches. Writes are in `write.rs`.
 
 use crate::cache::{self, WatchCache};
-use crate::continue_token::ContinueToken;
+use crate::continue_token::now_seconds;
 use crate::decoder::Decoder;
 use crate::encryption::Encryption;
 use crate::error::{store_error, too_old};
 use crate::keys::{StoredResource, prefix_end};
 use crate::lease_manager::LeaseManager;
-use crate::list::{CONTINUE_EXPIRED_MESSAGE, Freshness, ListOutcome, ListQuery, PageBuilder, start_key};
+use crate::list::{Freshness, ListOutcome, ListQuery, PageBuilder, start_key};
 use crate::object::Object;
 use crate::predicate::Predicate;
 use crate::range_pager::RangePager;
@@ -183,6 +183,7 @@ impl Registry {
         Box::pin(async move {
             let continued = query.continuation.as_ref();
             let version = match continued {
+                Some(at) if at.is_expired(now_seconds()) => return Ok(ListOutcome::expired(at)),
                 Some(at) => at.revision.map_or(Freshness::Latest, Freshness::Exact),
                 None => query.version,
             };
@@ -207,13 +208,7 @@ impl Registry {
                     page.remaining = page.remaining.map(|read| read + unread);
                     Ok(ListOutcome::Page(page))
                 }
-                Err(error) if error.code() == 410 => match continued {
-                    Some(at) => {
-                        let token = ContinueToken { revision: None, start: at.start.clone() }.encode();
-                        Ok(ListOutcome::Expired { message: CONTINUE_EXPIRED_MESSAGE, token })
-                    }
-                    None => Err(error),
-                },
+                Err(error) if error.code() == 410 => continued.map(ListOutcome::expired).ok_or(error),
                 Err(error) => Err(error),
             }
         })

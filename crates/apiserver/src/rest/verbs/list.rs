@@ -49,6 +49,27 @@ mod tests {
         json!({"metadata": {"name": name}})
     }
 
+    #[tokio::test(flavor = "multi_thread")]
+    async fn continue_tokens_expire_by_the_age_of_the_first_page() {
+        let api = TestApi::start().await;
+        for name in ["a", "b", "c"] {
+            api.create(MAPS, &map(name)).await;
+        }
+        let token_of = |page: &Value| tricorn_registry::ContinueToken::decode(page["metadata"]["continue"].as_str().unwrap()).unwrap();
+        let next =
+            async |token: &tricorn_registry::ContinueToken| api.get(&format!("{MAPS}?limit=1&continue={}", token.encode()), "").await;
+        let mut token = token_of(&api.get(&format!("{MAPS}?limit=1"), "").await.1);
+
+        *token.issued.as_mut().unwrap() -= 5 * 60;
+        assert_eq!(token_of(&next(&token).await.1).issued, token.issued);
+
+        *token.issued.as_mut().unwrap() -= 2 * 60;
+        let (code, refusal) = next(&token).await;
+        assert_eq!((code, &refusal["reason"]), (410, &json!("Expired")));
+        assert_eq!(next(&token_of(&refusal)).await.1["items"][0]["metadata"]["name"], "b");
+        api.stop().await;
+    }
+
     /// The second server's cache starts after the revisions that the client has.
     #[tokio::test(flavor = "multi_thread")]
     async fn continue_tokens_and_watches_resume_on_another_server() {
