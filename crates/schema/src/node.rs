@@ -277,7 +277,7 @@ impl Definitions {
 }
 
 /// The definition that a schema refers to, if it does: `$ref`, alone or wrapped in `allOf`.
-fn reference(schema: &Value) -> Option<&str> {
+pub(crate) fn reference(schema: &Value) -> Option<&str> {
     let direct = schema.get("$ref");
     let wrapped = || schema.get("allOf").and_then(Value::as_array).filter(|all| all.len() == 1).and_then(|all| all[0].get("$ref"));
     let text = direct.or_else(wrapped)?.as_str()?;

@@ -6,9 +6,11 @@
 mod custom;
 mod non_resource_paths;
 mod paths;
+mod resolve;
 
 pub use custom::CustomResourceVersion;
 pub use non_resource_paths::JWKS_MEDIA_TYPE;
+pub use resolve::resolved_schema;
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -263,7 +265,7 @@ pub fn v3<'a>(
     if let Some(amount) = schemas.get_mut(QUANTITY) {
         *amount = json!({"description": amount["description"], "oneOf": [{"type": "string"}, {"type": "number"}]});
     }
-    customs.iter().for_each(|custom| custom.add(&mut schemas, OpenApiVersion::V3));
+    customs.iter().for_each(|custom| custom.add(&mut schemas, definitions, OpenApiVersion::V3));
     json!({"openapi": "3.0.0", "info": info(), "paths": paths, "components": {"schemas": schemas, "securitySchemes": security_schemes()}})
 }
 
@@ -278,10 +280,10 @@ pub fn v2<'a>(
     for resource in resources {
         add_paths(&mut paths, resource, OpenApiVersion::V2);
     }
-    let mut definitions = definitions.iter().map(|(name, one)| (name.clone(), rewrite(one, OpenApiVersion::V2))).collect();
-    customs.iter().for_each(|custom| custom.add(&mut definitions, OpenApiVersion::V2));
+    let mut types = definitions.iter().map(|(name, one)| (name.clone(), rewrite(one, OpenApiVersion::V2))).collect();
+    customs.iter().for_each(|custom| custom.add(&mut types, definitions, OpenApiVersion::V2));
     json!({
-        "swagger": "2.0", "info": info(), "paths": paths, "definitions": definitions,
+        "swagger": "2.0", "info": info(), "paths": paths, "definitions": types,
         "securityDefinitions": security_schemes(), "security": [{"BearerToken": []}],
     })
 }
@@ -401,6 +403,21 @@ mod tests {
         assert_eq!(pods["x-kubernetes-patch-merge-key"], "name");
         let whole = v2(&definitions, catalog().resources(), &[]);
         assert!(whole["definitions"]["io.k8s.api.core.v1.PodList"].is_object());
+    }
+
+    #[test]
+    fn custom_kinds_have_the_standard_descriptions() {
+        let Some(deployments) = catalog().resource("apps", "v1", "deployments") else { panic!("no deployments") };
+        let resource = &Resource { definition: "com.example.v1.Widget".to_owned(), ..deployments.clone() };
+        let version = &json!({"schema": {"openAPIV3Schema": {"type": "object"}}});
+        let custom = CustomResourceVersion { resource, list_kind: "WidgetList", version };
+        let document = v3("apis/apps/v1", &definitions_with_descriptions(), std::iter::once(resource), &[custom]);
+        let fields = &document["components"]["schemas"][&resource.definition]["properties"];
+        for (field, start) in
+            [("apiVersion", "APIVersion defines"), ("kind", "Kind is a string"), ("metadata", "Standard object's metadata")]
+        {
+            assert!(fields[field]["description"].as_str().is_some_and(|text| text.starts_with(start)), "{fields}");
+        }
     }
 
     /// `kubectl apply` sends a strategic merge patch if one is offered, and custom resources do not support it.

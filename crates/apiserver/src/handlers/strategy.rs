@@ -153,10 +153,10 @@ impl ResourceHandler {
         }
     }
 
-    /// Runs `validate`, one at a time and off the worker thread if it may compile large regular expressions.
+    /// Runs `validate`, one at a time and off the worker thread if it may compile CEL or large regular expressions.
     pub(crate) async fn run_validation<T>(&self, validate: impl FnOnce() -> T) -> T {
         let is_cheap = match &self.source {
-            Source::Builtin(_) => !self.is("apiextensions.k8s.io", "customresourcedefinitions"),
+            Source::Builtin(_) => !matches!(self.group.as_str(), "apiextensions.k8s.io" | "admissionregistration.k8s.io"),
             Source::Custom(kind) => kind.is_without_large_patterns(),
         };
         if is_cheap { validate() } else { blocking::run_exclusive(validate).await }

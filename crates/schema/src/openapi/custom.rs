@@ -9,6 +9,8 @@ use crate::Resource;
 use crate::custom::visit_schemas;
 
 pub(super) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
+/// A built-in kind whose `apiVersion`, `kind` and `metadata` have the standard descriptions.
+const STANDARD_KIND: &str = "io.k8s.api.core.v1.Pod";
 const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
 
 /// One version of a custom resource.
@@ -23,10 +25,10 @@ pub struct CustomResourceVersion<'a> {
 }
 
 impl CustomResourceVersion<'_> {
-    /// Adds the type of its objects and that of their lists.
-    pub(super) fn add(self, types: &mut Map<String, Value>, openapi: OpenApiVersion) {
+    /// Adds the type of its objects and that of their lists. `builtin` holds the built-in definitions.
+    pub(super) fn add(self, types: &mut Map<String, Value>, builtin: &Map<String, Value>, openapi: OpenApiVersion) {
         let mut list = rewrite(&list_of(self.resource, self.list_kind), openapi);
-        let mut object = published(self.version["schema"]["openAPIV3Schema"].clone(), openapi);
+        let mut object = published(self.version["schema"]["openAPIV3Schema"].clone(), builtin, openapi);
         object["x-kubernetes-group-version-kind"] = gvk_extension(self.resource, &self.resource.kind);
         let selectable = self.version["selectableFields"].as_array().into_iter().flatten().filter_map(|one| one["jsonPath"].as_str());
         let selectable: Value = selectable.map(|path| json!({"fieldPath": path.trim_start_matches('.')})).collect();
@@ -39,7 +41,7 @@ impl CustomResourceVersion<'_> {
     }
 }
 
-fn published(mut schema: Value, openapi: OpenApiVersion) -> Value {
+fn published(mut schema: Value, builtin: &Map<String, Value>, openapi: OpenApiVersion) -> Value {
     let has_fields = |schema: &Value| openapi == OpenApiVersion::V3 || schema[PRESERVE_UNKNOWN] != true;
     if !schema.is_object() || !has_fields(&schema) {
         return json!({"type": "object"});
@@ -54,22 +56,23 @@ fn published(mut schema: Value, openapi: OpenApiVersion) -> Value {
             OpenApiVersion::V3 => spell_out_int_or_string(schema),
         }
         if schema["x-kubernetes-embedded-resource"] == true && has_fields(schema) {
-            add_type_and_object_meta(schema, openapi);
+            add_type_and_object_meta(schema, builtin, openapi);
             let mut required = schema["required"].as_array().cloned().unwrap_or_default();
             required.retain(|field| field != "kind" && field != "apiVersion");
             schema["required"] = required.into_iter().chain(["kind", "apiVersion"].map(Value::from)).collect();
         }
     });
-    add_type_and_object_meta(&mut schema, openapi);
+    add_type_and_object_meta(&mut schema, builtin, openapi);
     schema
 }
 
-fn add_type_and_object_meta(schema: &mut Value, openapi: OpenApiVersion) {
+fn add_type_and_object_meta(schema: &mut Value, builtin: &Map<String, Value>, openapi: OpenApiVersion) {
+    let description = |field: &str| builtin.get(STANDARD_KIND).and_then(|kind| kind["properties"][field]["description"].as_str());
     let fields = &mut schema["properties"];
-    fields["apiVersion"] = json!({"description": "The API group and version of this object.", "type": "string"});
-    fields["kind"] = json!({"description": "The kind of this object, in CamelCase. It is immutable.", "type": "string"});
-    fields["metadata"] =
-        rewrite(&json!({"description": "The standard object metadata, such as name and labels.", "$ref": OBJECT_META}), openapi);
+    for field in ["apiVersion", "kind"] {
+        fields[field] = json!({"description": description(field).unwrap_or_default(), "type": "string"});
+    }
+    fields["metadata"] = rewrite(&json!({"description": description("metadata").unwrap_or_default(), "$ref": OBJECT_META}), openapi);
 }
 
 /// Removes nullable fields from `required`, because kubectl treats a null field as missing.
