@@ -150,13 +150,9 @@ fn validate_configuration(node: SchemaNode<'_>, applied: &Value, writer: &WriteC
     if metadata.and_then(|m| m.get("managedFields")).is_some_and(|m| !m.is_null()) {
         return Err(Status::bad_request("metadata.managedFields must be nil"));
     }
-    let errors = validate(Type::Known(node), applied);
-    if errors.is_empty() {
-        return Ok(());
-    }
+    let Err(errors) = validate(Type::Known(node), applied) else { return Ok(()) };
     let name = |key: &str| metadata.and_then(|m| m.get(key)).and_then(Value::as_str).unwrap_or_default();
     let what = format!("{}/{}; {gvk}", name("namespace"), name("name"));
-    let errors = if let [only] = errors.as_slice() { only.clone() } else { format!("errors:\n  {}", errors.join("\n  ")) };
     Err(Status::custom(500, Reason::Unknown, format!("failed to create typed patch object ({what}): {errors}"), None))
 }
 
@@ -229,7 +225,7 @@ fn applied_by_client(node: SchemaNode<'_>, live: &Value, writer: &WriteContext<'
         return None;
     }
     let of = Type::Known(node);
-    if !validate(of, &last).is_empty() {
+    if validate(of, &last).is_err() {
         return None;
     }
     let mut set = to_set(of, &last);

@@ -1,5 +1,7 @@
 //! JSON patch (RFC 6902) and JSON merge patch (RFC 7396), which need no schema.
 
+use std::fmt;
+
 use serde_json::{Map, Value};
 use tricorn_meta::json::{MAX_DEPTH, exceeds_depth};
 use tricorn_meta::{Reason, Status};
@@ -20,6 +22,61 @@ struct Usage {
     moved_values: usize,
 }
 
+/// Why a JSON patch does not apply. `Display` gives the text of upstream's library for the common causes.
+#[derive(Debug, PartialEq, Eq)]
+pub struct JsonPatchError {
+    /// The index of the operation.
+    number: usize,
+    operation: String,
+    cause: Cause,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Cause {
+    /// The parent of this path does not exist.
+    NoParent(String),
+    /// The parent exists, but nothing is at this path.
+    NoValue(String),
+    /// A `test` found another value at this path.
+    Differs(String),
+    Other(String),
+}
+
+impl JsonPatchError {
+    /// Whether a `test` operation found another value.
+    pub fn is_failed_test(&self) -> bool {
+        matches!(self.cause, Cause::Differs(_))
+    }
+
+    /// The operation's index and what went wrong.
+    fn detail(&self) -> String {
+        let why = match &self.cause {
+            Cause::NoParent(path) | Cause::NoValue(path) => format!("path {path:?} does not exist"),
+            Cause::Differs(path) => format!("test failed: the value at {path:?} differs"),
+            Cause::Other(why) => why.clone(),
+        };
+        format!("operation '/{}' failed: {why}", self.number)
+    }
+}
+
+impl fmt::Display for JsonPatchError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.operation.as_str(), &self.cause) {
+            (op @ ("add" | "remove"), Cause::NoParent(path)) => {
+                write!(f, "{op} operation does not apply: doc is missing path: \"{path}\": missing value")
+            }
+            ("replace", Cause::NoParent(path)) => write!(f, "replace operation does not apply: doc is missing path: {path}: missing value"),
+            ("test", Cause::NoParent(path)) => write!(f, "test operation does not apply: is missing path: {path}: missing value"),
+            ("remove", Cause::NoValue(path)) => {
+                let key = unescape(path.rsplit('/').next().unwrap_or_default());
+                write!(f, "error in remove for path: '{path}': Unable to remove nonexistent key: {key}: missing value")
+            }
+            (_, Cause::Differs(path)) => write!(f, "testing value {path} failed: test failed"),
+            _ => f.write_str(&self.detail()),
+        }
+    }
+}
+
 /// Applies a JSON patch (RFC 6902). On error, `target` is unchanged.
 ///
 /// Where upstream's library deviates from the RFC, this follows the library, because clients rely on it: a missing member can be replaced
@@ -35,13 +92,18 @@ pub fn json_patch(target: &mut Value, patch: &Value) -> Result<(), Status> {
         let message = format!("The allowed maximum operations in a JSON patch is {MAX_JSON_PATCH_OPERATIONS}, got {}", operations.len());
         return Err(Status::too_large(message));
     }
-    let mut changed = target.clone();
-    let mut usage = Usage::default();
-    for (number, operation) in operations.iter().enumerate() {
-        apply_operation(&mut changed, operation, &mut usage).map_err(|why| rejected(&format!("operation '/{number}' failed: {why}")))?;
-    }
-    *target = changed;
+    *target = json_patched(target, operations).map_err(|error| rejected(&error.detail()))?;
     Ok(())
+}
+
+/// Returns `object` with the operations of a JSON patch applied, as [`json_patch`] does. The caller bounds their number.
+pub fn json_patched(object: &Value, operations: &[Value]) -> Result<Value, JsonPatchError> {
+    let (mut changed, mut usage) = (object.clone(), Usage::default());
+    for (number, operation) in operations.iter().enumerate() {
+        let failed = |cause| JsonPatchError { number, operation: operation["op"].as_str().unwrap_or_default().to_owned(), cause };
+        apply_operation(&mut changed, operation, &mut usage).map_err(failed)?;
+    }
+    Ok(changed)
 }
 
 /// The error for a well-formed patch that does not apply. Clients match on the message, so the detail goes in a cause.
@@ -51,11 +113,11 @@ fn rejected(why: &str) -> Status {
     Status::custom(422, Reason::Invalid, "the server rejected our request due to an error in our request", Some(details))
 }
 
-fn apply_operation(document: &mut Value, operation: &Value, usage: &mut Usage) -> Result<(), String> {
+fn apply_operation(document: &mut Value, operation: &Value, usage: &mut Usage) -> Result<(), Cause> {
     if usage.moved_values > MAX_MOVED_VALUES {
-        return Err(format!("a patch may not move more than {MAX_MOVED_VALUES} values"));
+        return Err(Cause::Other(format!("a patch may not move more than {MAX_MOVED_VALUES} values")));
     }
-    let text = |key: &str| operation.get(key).and_then(Value::as_str).ok_or_else(|| format!("missing field {key:?}"));
+    let text = |key: &str| operation.get(key).and_then(Value::as_str).ok_or_else(|| Cause::Other(format!("missing field {key:?}")));
     let value = || operation.get("value").cloned().unwrap_or_default();
     let path = text("path")?;
     match text("op")? {
@@ -71,13 +133,13 @@ fn apply_operation(document: &mut Value, operation: &Value, usage: &mut Usage) -
             let value = find(document, text("from")?)?.clone();
             usage.copied_bytes += value.to_string().len();
             if usage.copied_bytes > MAX_COPIED_BYTES {
-                return Err(format!("the copies in a patch may not exceed {MAX_COPIED_BYTES} bytes in total"));
+                return Err(Cause::Other(format!("the copies in a patch may not exceed {MAX_COPIED_BYTES} bytes in total")));
             }
             add(document, path, value, usage)
         }
         "test" if *find(document, path)? == value() => Ok(()),
-        "test" => Err(format!("test failed: the value at {path:?} differs")),
-        other => Err(format!("unknown operation {other:?}")),
+        "test" => Err(Cause::Differs(path.to_owned())),
+        other => Err(Cause::Other(format!("unknown operation {other:?}"))),
     }
 }
 
@@ -89,19 +151,23 @@ fn values_in(value: &Value) -> usize {
     }
 }
 
-fn path_not_found(path: &str) -> String {
-    format!("path {path:?} does not exist")
+fn path_not_found(path: &str) -> Cause {
+    Cause::NoValue(path.to_owned())
+}
+
+fn unescape(path_element: &str) -> String {
+    path_element.replace("~1", "/").replace("~0", "~")
 }
 
 /// Returns the parent of the value at a JSON pointer, and the unescaped last segment.
-fn resolve_parent<'v>(document: &'v mut Value, path: &str) -> Result<(&'v mut Value, String), String> {
-    let unescaped = |path_element: &str| path_element.replace("~1", "/").replace("~0", "~");
-    let (parent_path, name) = path.rsplit_once('/').ok_or_else(|| path_not_found(path))?;
+fn resolve_parent<'v>(document: &'v mut Value, path: &str) -> Result<(&'v mut Value, String), Cause> {
+    let no_parent = || Cause::NoParent(path.to_owned());
+    let (parent_path, name) = path.rsplit_once('/').ok_or_else(no_parent)?;
     let mut parent = document;
     for path_element in parent_path.split('/').skip(1) {
-        parent = member(parent, &unescaped(path_element)).ok_or_else(|| path_not_found(path))?;
+        parent = member(parent, &unescape(path_element)).ok_or_else(no_parent)?;
     }
-    Ok((parent, unescaped(name)))
+    Ok((parent, unescape(name)))
 }
 
 fn member<'v>(parent: &'v mut Value, name: &str) -> Option<&'v mut Value> {
@@ -123,7 +189,7 @@ fn index(name: &str, length: usize) -> Option<usize> {
 }
 
 /// The value at a path; null for a missing object member.
-fn find<'v>(document: &'v mut Value, path: &str) -> Result<&'v Value, String> {
+fn find<'v>(document: &'v mut Value, path: &str) -> Result<&'v Value, Cause> {
     if path.is_empty() {
         return Ok(document);
     }
@@ -135,12 +201,12 @@ fn find<'v>(document: &'v mut Value, path: &str) -> Result<&'v Value, String> {
 }
 
 /// Rejects a value that would nest too deeply at `path`. Otherwise a series of operations could build an object that overflows the stack.
-fn check_depth(path: &str, value: &Value) -> Result<(), String> {
+fn check_depth(path: &str, value: &Value) -> Result<(), Cause> {
     let left = MAX_DEPTH.saturating_sub(path.matches('/').count());
-    if exceeds_depth(value, left) { Err(format!("{path:?} would nest deeper than {MAX_DEPTH} levels")) } else { Ok(()) }
+    if exceeds_depth(value, left) { Err(Cause::Other(format!("{path:?} would nest deeper than {MAX_DEPTH} levels"))) } else { Ok(()) }
 }
 
-fn add(document: &mut Value, path: &str, value: Value, usage: &mut Usage) -> Result<(), String> {
+fn add(document: &mut Value, path: &str, value: Value, usage: &mut Usage) -> Result<(), Cause> {
     check_depth(path, &value)?;
     let (parent, name) = resolve_parent(document, path)?;
     match parent {
@@ -158,7 +224,7 @@ fn add(document: &mut Value, path: &str, value: Value, usage: &mut Usage) -> Res
     Ok(())
 }
 
-fn replace(document: &mut Value, path: &str, value: Value) -> Result<(), String> {
+fn replace(document: &mut Value, path: &str, value: Value) -> Result<(), Cause> {
     check_depth(path, &value)?;
     if path.is_empty() {
         *document = value;
@@ -173,7 +239,7 @@ fn replace(document: &mut Value, path: &str, value: Value) -> Result<(), String>
     Ok(())
 }
 
-fn remove(document: &mut Value, path: &str, usage: &mut Usage) -> Result<Value, String> {
+fn remove(document: &mut Value, path: &str, usage: &mut Usage) -> Result<Value, Cause> {
     let (parent, name) = resolve_parent(document, path)?;
     let changed = match parent {
         Value::Object(object) => object.shift_remove(&name).inspect(|_| usage.moved_values += object.len()),

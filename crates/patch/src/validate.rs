@@ -9,11 +9,15 @@ use crate::conflict::MAX_REPORT_BYTES;
 use crate::fieldpath::display;
 use crate::typed::{MergeShape, Type, list_elements};
 
-/// The type errors in `value` with their paths, truncated if there are very many.
-pub(crate) fn validate(of: Type<'_>, value: &Value) -> Vec<String> {
+/// Fails with the type errors in `value` and their paths, truncated if there are very many.
+pub(crate) fn validate(of: Type<'_>, value: &Value) -> Result<(), String> {
     let mut checker = TypeChecker::default();
     checker.check(of, value);
-    checker.errors
+    match checker.errors.as_slice() {
+        [] => Ok(()),
+        [only] => Err(only.clone()),
+        errors => Err(format!("errors:\n  {}", errors.join("\n  "))),
+    }
 }
 
 #[derive(Default)]
