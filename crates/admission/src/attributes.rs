@@ -30,12 +30,18 @@ impl Operation {
     }
 }
 
+/// The options of a request. They are encoded only if a webhook or policy sees the request.
+pub trait RequestOptions: std::fmt::Debug + Sync {
+    /// CreateOptions, UpdateOptions or DeleteOptions, according to `operation`.
+    fn to_json(&self, operation: Operation) -> Value;
+}
+
 /// The attributes of a request under admission, and the warnings and audit annotations that plugins add.
 #[derive(Clone, Debug)]
 pub struct AdmissionAttributes<'a> {
     /// The operation.
     pub operation: Operation,
-    /// The kind of `object`.
+    /// The kind that the client sent. `object` and `old_object` may be in another version of it.
     pub kind: GroupVersionKind,
     /// The resource in the request's path.
     pub resource: GroupVersionResource,
@@ -49,8 +55,8 @@ pub struct AdmissionAttributes<'a> {
     pub object: Option<Value>,
     /// The object as it is stored, for updates and deletions.
     pub old_object: Option<Arc<Value>>,
-    /// CreateOptions, UpdateOptions or DeleteOptions, where the caller has them.
-    pub options: Option<Value>,
+    /// The request's options. A CONNECT has none.
+    pub options: Option<&'a dyn RequestOptions>,
     /// The authenticated user.
     pub user: &'a UserInfo,
     /// Whether this is a dry run, in which plugins must have no side effects.
@@ -101,6 +107,16 @@ impl<'a> AdmissionAttributes<'a> {
     /// Whether the request creates or updates an object of this resource, not through a subresource.
     pub fn writes(&self, group: &str, resource: &str) -> bool {
         matches!(self.operation, Operation::Create | Operation::Update) && self.is(group, resource, "")
+    }
+
+    /// Whether the request is for a Namespace or a subresource of one.
+    pub fn is_for_namespace(&self) -> bool {
+        self.resource.group.is_empty() && self.resource.resource == "namespaces"
+    }
+
+    /// The `options` of an AdmissionRequest, or null.
+    pub fn options_json(&self) -> Value {
+        self.options.map_or(Value::Null, |options| options.to_json(self.operation))
     }
 
     /// The new object, or null.

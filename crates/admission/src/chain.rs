@@ -1,8 +1,5 @@
 //! The admission chain, which runs the plugins in order.
 
-use std::sync::Arc;
-
-use async_trait::async_trait;
 use tricorn_meta::Status;
 
 use crate::plugins::{self, Charges, NamespaceLifecycle, ResourceQuota};
@@ -11,38 +8,21 @@ use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin};
 /// Texts for `Warning` headers.
 pub type Warnings = Vec<String>;
 
-/// Admission policies and webhooks, which the API server implements.
-#[async_trait]
-pub trait ExternalAdmission: Send + Sync {
-    /// Mutating policies, then mutating webhooks.
-    async fn mutate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status>;
-
-    /// Validating policies, then validating webhooks.
-    async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status>;
-}
-
 /// The admission chain.
 pub struct Chain {
     plugins: Vec<Box<dyn Plugin>>,
-    external: Option<Arc<dyn ExternalAdmission>>,
     quota: Option<ResourceQuota>,
 }
 
 impl Chain {
     /// A chain without plugins.
     pub fn empty() -> Self {
-        Self { plugins: Vec::new(), external: None, quota: None }
+        Self { plugins: Vec::new(), quota: None }
     }
 
     /// The plugins that upstream enables by default, in upstream's order.
     pub fn builtin() -> Self {
-        Self { plugins: plugins::default_plugins(), external: None, quota: Some(ResourceQuota::default()) }
-    }
-
-    /// Adds policies and webhooks. They run after the plugins.
-    pub fn with_external(mut self, external: Arc<dyn ExternalAdmission>) -> Self {
-        self.external = Some(external);
-        self
+        Self { plugins: plugins::default_plugins(), quota: Some(ResourceQuota::default()) }
     }
 
     /// Appends a plugin.
@@ -70,10 +50,7 @@ impl Chain {
                 plugin.mutate(request, cluster).await?;
             }
         }
-        match &self.external {
-            Some(external) => external.mutate(request, cluster).await,
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     /// Runs the validating phase. Call it after schema validation.
@@ -83,10 +60,7 @@ impl Chain {
                 plugin.validate(request, cluster).await?;
             }
         }
-        match &self.external {
-            Some(external) => external.validate(request, cluster).await,
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     /// Checks the request against the namespace's quotas and computes their new usage.

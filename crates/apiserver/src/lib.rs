@@ -13,6 +13,7 @@
 //! | `handlers`, `storage` | a `ResourceHandler` for each served resource version, and where its objects are stored |
 //! | `codec` | content negotiation, and JSON, YAML, protobuf and CBOR |
 //! | `auth`, `allocator`, `egress` | authentication and authorization; cluster IPs and node ports; connections to kubelets and pods |
+//! | `admission` | admission webhooks and policies |
 //! | `rest` | the generic verbs, admission and the write pipeline |
 //! | `resources` | subresources, and resources that are not stored |
 //! | `apiextensions`, `discovery` | CustomResourceDefinitions; discovery and OpenAPI |
@@ -20,6 +21,7 @@
 //! | `metrics`, `health`, `filters` | request metrics, health endpoints, and the remaining stages of the filter chain |
 //! | `server` | wiring, the filter chain and routing: the only module that sees all components |
 
+mod admission;
 mod allocator;
 mod apiextensions;
 mod audit;

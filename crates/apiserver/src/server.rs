@@ -12,6 +12,7 @@ pub use config::ApiServerConfig;
 pub use listener::Listening;
 pub use local::LocalService;
 
+use crate::admission::DynamicAdmission;
 use crate::allocator::{self, AllocatorConfig, ServiceAllocator};
 use crate::apiextensions::{CustomResources, controller};
 use crate::auth::{Authenticator, Authorization, authorization};
@@ -23,8 +24,8 @@ use crate::flowcontrol;
 use crate::health::Check;
 use crate::metrics::{self, Metrics};
 use crate::resources::{Resources, TokenIssuer};
-use crate::rest::WritePipeline;
 use crate::rest::verbs::Watches;
+use crate::rest::{Admission, WritePipeline};
 use crate::storage::Storage;
 use crate::tasks::Tasks;
 use parking_lot::Mutex;
@@ -79,7 +80,8 @@ impl Server {
             service_address: allocator.first(),
             runtime_config: config.runtime_config.clone(),
         };
-        let pipeline = Arc::new(WritePipeline::new(storage.clone(), authorization.clone(), Arc::new(allocator)));
+        let admission = Admission::new(storage.clone(), authorization.clone(), DynamicAdmission::new(storage.clone()));
+        let pipeline = Arc::new(WritePipeline::new(storage.clone(), authorization.clone(), admission, Arc::new(allocator)));
         let resources = Resources {
             pipeline: pipeline.clone(),
             watches: Arc::new(Watches::new(registry, stop.clone())),
@@ -148,6 +150,7 @@ impl Server {
     pub(crate) fn render_metrics(&self) -> Result<String, Status> {
         let mut all = prometheus_client::registry::Registry::default();
         self.metrics.register(&mut all);
+        self.pipeline.admission.dynamic.register_metrics(&mut all);
         self.limits.flow.iter().for_each(|flow| flow.register(&mut all));
         self.config.audit.iter().for_each(|audit| audit.register(&mut all));
         tricorn_client::register_metrics(&mut all);

@@ -19,7 +19,7 @@ use crate::keys::StoredResource;
 use crate::object::Object;
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
-use std::sync::atomic::AtomicI64;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -42,6 +42,9 @@ pub struct WatchCache {
     reached: watch::Sender<i64>,
     /// The revision of the last write through this server. A write is acknowledged before it reaches the cache.
     pub(crate) last_local_write: AtomicI64,
+    /// Copies of the state's revision and end position, for [`Self::generation`].
+    applied_revision: AtomicI64,
+    generation: AtomicU64,
     /// Set while an object cannot be decrypted. Every read and write of the resource then fails with this error.
     decrypt_error: RwLock<Option<Status>>,
     /// Asks the cacher to request a progress notification from the store.
@@ -61,6 +64,8 @@ impl WatchCache {
             state: RwLock::default(),
             reached: watch::Sender::new(0),
             last_local_write: AtomicI64::new(0),
+            applied_revision: AtomicI64::new(0),
+            generation: AtomicU64::new(0),
             decrypt_error: RwLock::default(),
             progress_requested: Notify::new(),
             dropped: Notify::new(),
@@ -82,6 +87,20 @@ impl WatchCache {
     /// Whether the initial list is done.
     pub fn is_ready(&self) -> bool {
         self.revision() > 0
+    }
+
+    /// A number that changes whenever the objects do, read without a lock. `None` until the cache holds its initial list and every write
+    /// through this server.
+    pub fn generation(&self) -> Option<u64> {
+        let needed = self.last_local_write.load(Ordering::Relaxed).max(1);
+        (self.applied_revision.load(Ordering::Acquire) >= needed).then(|| self.generation.load(Ordering::Acquire))
+    }
+
+    /// Waits until the cache holds every write through this server. Returns its generation and all objects, in key order.
+    pub async fn all_with_generation(&self) -> Result<(u64, Vec<Arc<Object>>), Status> {
+        self.wait_for(self.last_local_write.load(Ordering::Relaxed)).await?;
+        let state = self.state.read();
+        Ok((state.end(), state.objects().collect()))
     }
 
     /// The cached object at `key`.
@@ -188,6 +207,8 @@ impl WatchCache {
             let end = state.end();
             with(&mut state);
             self.watcher_index.notify(&state, end);
+            self.generation.store(state.end(), Ordering::Release);
+            self.applied_revision.store(state.revision(), Ordering::Release);
             state.revision()
         };
         self.reached.send_replace(revision);

@@ -15,7 +15,7 @@ const MODULE_ORDER: &[(&str, &str)] = &[
     ),
     (
         "apiserver",
-        "blocking object_meta tasks version http audit context handlers storage codec auth allocator egress rest resources apiextensions
+        "blocking object_meta tasks version http audit context handlers storage codec auth allocator egress admission rest resources apiextensions
          discovery flowcontrol bootstrap metrics health filters server",
     ),
     ("etcd-api", "error authn budget transport config services metrics http inspect server"),

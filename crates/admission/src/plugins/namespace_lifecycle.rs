@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use serde_json::Value;
 use tricorn_meta::{Status, StatusCause};
 
-use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin};
+use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin, read_namespace};
 
 /// Namespaces that cannot be deleted.
 const UNDELETABLE_NAMESPACES: &[&str] = &["default", "kube-system", "kube-public"];
@@ -20,20 +20,12 @@ impl NamespaceLifecycle {
 
     /// Returns the request's namespace. Fails if it does not exist, or if it is terminating and the request is a create.
     pub(crate) async fn check_namespace(request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<Arc<Value>, Status> {
-        let namespace = match cluster.get("", "namespaces", "", request.namespace).await? {
-            Some(namespace) => Some(namespace),
-            None => cluster.get_fresh("", "namespaces", "", request.namespace).await?,
-        };
-        let namespace = namespace.ok_or_else(|| Status::not_found("", "namespaces", request.namespace))?;
+        let namespace = read_namespace(cluster, request.namespace).await?;
         if request.operation == Operation::Create && namespace.pointer("/status/phase").and_then(Value::as_str) == Some("Terminating") {
             return Err(terminating(request));
         }
         Ok(namespace)
     }
-}
-
-fn is_namespace(request: &AdmissionAttributes<'_>) -> bool {
-    request.resource.group.is_empty() && request.resource.resource == "namespaces"
 }
 
 #[async_trait]
@@ -44,9 +36,9 @@ impl Plugin for NamespaceLifecycle {
 
     fn mutates(&self, request: &AdmissionAttributes<'_>) -> bool {
         match request.operation {
-            Operation::Delete => is_namespace(request) && UNDELETABLE_NAMESPACES.contains(&request.name),
+            Operation::Delete => request.is_for_namespace() && UNDELETABLE_NAMESPACES.contains(&request.name),
             Operation::Create | Operation::Update => {
-                !request.namespace.is_empty() && !is_namespace(request) && request.resource.resource != "localsubjectaccessreviews"
+                !request.namespace.is_empty() && !request.is_for_namespace() && request.resource.resource != "localsubjectaccessreviews"
             }
             Operation::Connect => false,
         }

@@ -71,7 +71,7 @@ struct Event {
     request_received_timestamp: String,
     stage_timestamp: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    annotations: BTreeMap<&'static str, String>,
+    annotations: BTreeMap<Cow<'static, str>, String>,
 }
 
 impl Event {
@@ -155,8 +155,8 @@ impl Record {
     }
 
     /// Adds an annotation. The first value of a key wins.
-    pub(crate) fn annotate(&self, key: &'static str, value: &str) {
-        self.event.lock().annotations.entry(key).or_insert_with(|| value.to_owned());
+    pub(crate) fn annotate(&self, key: impl Into<Cow<'static, str>>, value: &str) {
+        self.event.lock().annotations.entry(key.into()).or_insert_with(|| value.to_owned());
     }
 
     /// Records the object in the request body, and fills in `objectRef` from it.

@@ -1,5 +1,6 @@
 //! Admission: the plugin chain, quota charging, and the checks that are not plugins, such as RBAC escalation prevention.
 
+use crate::admission::DynamicAdmission;
 use crate::auth::Authorization;
 use crate::blocking;
 use crate::context::RequestContext;
@@ -18,13 +19,14 @@ use tricorn_schema::kinds::{ADMIN_ACCESS_LABEL, admin_access_error};
 /// The admission chain, and the view of the cluster that its plugins read.
 pub(crate) struct Admission {
     chain: Chain,
+    pub dynamic: DynamicAdmission,
     storage: Arc<Storage>,
     authorization: Arc<Authorization>,
 }
 
 impl Admission {
-    pub(crate) fn new(storage: Arc<Storage>, authorization: Arc<Authorization>) -> Self {
-        Self { chain: Chain::builtin(), storage, authorization }
+    pub(crate) fn new(storage: Arc<Storage>, authorization: Arc<Authorization>, dynamic: DynamicAdmission) -> Self {
+        Self { chain: Chain::builtin(), dynamic, storage, authorization }
     }
 
     /// Builds an admission request without objects.
@@ -42,16 +44,19 @@ impl Admission {
         request
     }
 
-    /// Runs the mutating plugins.
-    pub(super) async fn mutate(&self, request: &mut AdmissionAttributes<'_>) -> Result<(), Status> {
-        self.chain.mutate(request, self).await
+    /// Runs the mutating plugins, policies and webhooks.
+    pub(crate) async fn mutate(&self, context: &RequestContext, request: &mut AdmissionAttributes<'_>) -> Result<(), Status> {
+        self.chain.mutate(request, self).await?;
+        if self.dynamic.may_mutate(request) { self.dynamic.mutate(context, request, &self.chain, self).await } else { Ok(()) }
     }
 
-    /// Runs the validating plugins, and passes the warnings and audit annotations of all plugins on to `context`.
-    pub(super) async fn validate(&self, context: &RequestContext, request: &mut AdmissionAttributes<'_>) -> Result<(), Status> {
+    /// Runs the validating plugins, policies and webhooks, and passes the plugins' warnings and audit annotations on to `context`.
+    pub(crate) async fn validate(&self, context: &RequestContext, request: &mut AdmissionAttributes<'_>) -> Result<(), Status> {
         let verdict = self.chain.validate(request, self).await;
-        context.with_audit(|record| request.annotations.iter().for_each(|(key, value)| record.annotate(key, value)));
-        verdict.inspect(|()| request.warnings.drain(..).for_each(|text| context.warn(text)))
+        context.with_audit(|record| request.annotations.iter().for_each(|(key, value)| record.annotate(*key, value)));
+        verdict?;
+        request.warnings.drain(..).for_each(|text| context.warn(text));
+        if self.dynamic.may_validate(request) { self.dynamic.validate(context, request, self).await } else { Ok(()) }
     }
 
     /// Admits an object that is never stored, such as a Binding or PodExecOptions, and returns it as mutated.

@@ -96,8 +96,13 @@ pub(crate) struct WritePipeline {
 }
 
 impl WritePipeline {
-    pub(crate) fn new(storage: Arc<Storage>, authorization: Arc<Authorization>, allocator: Arc<ServiceAllocator>) -> Self {
-        Self { admission: Admission::new(storage.clone(), authorization.clone()), storage, authorization, allocator }
+    pub(crate) fn new(
+        storage: Arc<Storage>,
+        authorization: Arc<Authorization>,
+        admission: Admission,
+        allocator: Arc<ServiceAllocator>,
+    ) -> Self {
+        Self { admission, storage, authorization, allocator }
     }
 
     /// Creates an object. `value` is in the internal version, has been pruned and has passed [`checks::complete_from_url`].
@@ -232,7 +237,7 @@ impl WritePipeline {
         request.object = Some(new);
         request.old_object = old.cloned();
 
-        self.admission.mutate(&mut request).await?;
+        self.admission.mutate(context, &mut request).await?;
         let mut new = request.object.take().unwrap_or_default();
         handler.recompute_after_admission(&mut new, stored, subresource);
         dedup_owner_references(context, &mut new, AFTER_ADMISSION);

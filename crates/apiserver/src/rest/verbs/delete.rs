@@ -67,7 +67,7 @@ pub(crate) fn delete_object<'a>(
             check_preconditions(target, &old, parameters)?;
             let mut request = Admission::request(context, target, Operation::Delete, parameters.dry_run);
             request.old_object = Some(handler.stored_to_internal(&old).await?);
-            pipeline.admission.mutate(&mut request).await?;
+            pipeline.admission.mutate(context, &mut request).await?;
             pipeline.admission.validate(context, &mut request).await?;
             let step = match plan(handler, &handler.with_current_schema(old.value()), parameters) {
                 UpdateAction::Delete => pipeline.allocator.delete_step(target, &old).await?,
