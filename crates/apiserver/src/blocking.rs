@@ -3,10 +3,12 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Semaphore};
 
 /// Work on a body or object of at least this size counts as blocking.
 const LARGE_OBJECT_BYTES: usize = 64 << 10;
+/// How many calls of [`run_limited`] hold a thread at once.
+const MAX_LIMITED_THREADS: usize = 16;
 
 /// Runs `work` after moving this thread's other tasks to another worker.
 pub(crate) fn run<T>(work: impl FnOnce() -> T) -> T {
@@ -21,6 +23,13 @@ pub(crate) fn run<T>(work: impl FnOnce() -> T) -> T {
 pub(crate) async fn run_exclusive<T>(work: impl FnOnce() -> T) -> T {
     static LOCK: Mutex<()> = Mutex::const_new(());
     let _guard = LOCK.lock().await;
+    run(work)
+}
+
+/// Like [`run`], for work that any number of requests can cause at once, such as a long CEL evaluation. Waiters hold no thread.
+pub(crate) async fn run_limited<T>(work: impl FnOnce() -> T) -> T {
+    static PERMITS: Semaphore = Semaphore::const_new(MAX_LIMITED_THREADS);
+    let _permit = PERMITS.acquire().await;
     run(work)
 }
 
