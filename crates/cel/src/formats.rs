@@ -1,8 +1,10 @@
 //! The string formats that CEL's libraries share with the `format` keyword of CRD schemas.
 
 pub(crate) mod address;
+mod parse;
 pub(crate) mod url;
 
+pub(crate) use self::parse::{parse_base64, parse_date_time, parse_duration};
 use tricorn_meta::Timestamp;
 
 /// Whether `text` is an RFC 3339 date.
