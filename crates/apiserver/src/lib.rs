@@ -53,5 +53,5 @@ pub use auth::TokenAuthenticator;
 pub use codec::decode::read_object;
 pub use filters::cors::AllowedOrigin;
 pub use handlers::RuntimeConfig;
-pub use server::{ApiServer, ApiServerConfig, Listening, LocalService};
+pub use server::{ApiServer, ApiServerConfig, FrontProxy, Listening, LocalService};
 pub use version::KUBERNETES_VERSION;

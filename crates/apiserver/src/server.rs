@@ -8,7 +8,7 @@ mod listener;
 mod local;
 mod router;
 
-pub use config::ApiServerConfig;
+pub use config::{ApiServerConfig, FrontProxy};
 pub use listener::Listening;
 pub use local::LocalService;
 

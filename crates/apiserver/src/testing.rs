@@ -157,7 +157,8 @@ impl TestApi {
     pub(crate) async fn add_slice(&self, service: &str, port: u16, target: &Value) {
         let name = format!("{service}-{port}");
         let metadata = json!({"name": name, "namespace": "default", "labels": {"kubernetes.io/service-name": service}});
-        let slice = json!({"metadata": metadata, "endpoints": [{"addresses": ["127.0.0.1"], "targetRef": target}], "ports": [{"port": port}]});
+        let slice =
+            json!({"metadata": metadata, "endpoints": [{"addresses": ["127.0.0.1"], "targetRef": target}], "ports": [{"port": port}]});
         let slices = crate::egress::service::endpoint_slices();
         self.server.storage.registry.create(&slices, "default", &name, slice, Default::default()).await.unwrap();
     }

@@ -23,7 +23,7 @@ use tricorn_meta::UserInfo;
 pub use attributes::{Attributes, Decision};
 pub use bootstrap::{bootstrap_objects, trust_bundle_objects};
 pub use escalation::{EscalationCheck, bound_role, only_changes_gc_fields};
-pub use node::{NodeAuthorizer, node_name_of};
+pub use node::{NodeAuthorizer, node_name_of, pod_secret_names};
 pub use rbac::Rbac;
 pub use reconcile::reconcile;
 pub use review::ResolvedRules;

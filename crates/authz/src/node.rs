@@ -13,6 +13,7 @@ use crate::{Attributes, Decision, PolicyRule};
 use graph::Graph;
 use references::ObjectKind;
 pub(crate) use references::POD_PATHS;
+pub use references::pod_secret_names;
 
 const NODES_GROUP: &str = "system:nodes";
 const NODE_PREFIX: &str = "system:node:";

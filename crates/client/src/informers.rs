@@ -73,7 +73,12 @@ impl Informers {
 
     /// The informer of the objects of kind `K` that have this name, in any namespace.
     pub fn named<K: Kind>(&self, name: &str) -> Informer<K> {
-        self.typed(Some(format!("metadata.name={name}")))
+        self.selected(format!("metadata.name={name}"))
+    }
+
+    /// The informer of the objects of kind `K` that match a field selector, in any namespace.
+    pub fn selected<K: Kind>(&self, field_selector: String) -> Informer<K> {
+        self.typed(Some(field_selector))
     }
 
     /// The metadata informer of a resource that is known only at run time.

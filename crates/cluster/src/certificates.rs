@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
+use tricorn_apiserver::FrontProxy;
 use tricorn_net::Backoff;
 use tricorn_pki::files::{read, read_identity, write_identity, write_private};
 use tricorn_pki::{Authority, Credentials, Kubeconfig, Profile, RotatingIdentity, certificate_info};
@@ -18,6 +19,8 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_hours(1);
 const FIRST_CHECK_DELAY: Duration = Duration::from_secs(15);
 /// The lifetime of the certificates of servers, agents and the administrator.
 pub const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(365 * 24);
+/// The common name by which kubelets recognize an API server.
+pub const KUBELET_CLIENT: &str = "kube-apiserver-kubelet-client";
 
 /// The sources of the subject alternative names in a server's certificates.
 #[derive(Clone, Debug)]
@@ -63,11 +66,12 @@ pub struct ServerCertificates {
     pub peer: Arc<RotatingIdentity>,
     /// The client certificate for connections to kubelets.
     pub kubelet_client: Arc<RotatingIdentity>,
+    /// The client certificate for connections to extension API servers.
+    pub front_proxy_client: Arc<RotatingIdentity>,
 }
 
-/// The file name of each certificate, and whether the etcd CA issues it.
-const CERTIFICATES: [(&str, bool); 5] =
-    [("server", false), ("kubelet-client", false), ("admin", false), ("peer", true), ("etcd-client", true)];
+/// The file name of each certificate.
+const CERTIFICATES: [&str; 6] = ["server", "kubelet-client", "front-proxy-client", "admin", "peer", "etcd-client"];
 
 impl ServerCertificates {
     /// Loads the certificates in `pki/`, first issuing those that are missing, expire soon or do not match `names`.
@@ -79,6 +83,7 @@ impl ServerCertificates {
             server: rotating("server")?,
             peer: rotating("peer")?,
             kubelet_client: rotating("kubelet-client")?,
+            front_proxy_client: rotating("front-proxy-client")?,
             keys,
             data_dir: data_dir.to_owned(),
             api_url,
@@ -109,10 +114,29 @@ impl ServerCertificates {
         for name in issue_certificates(&self.keys, &pki, &self.names, which)? {
             tracing::info!(certificate = name, "renewed a certificate");
         }
-        for (name, identity) in [("server", &self.server), ("peer", &self.peer), ("kubelet-client", &self.kubelet_client)] {
+        for (name, identity) in self.in_use() {
             identity.replace(&read_identity(&pki, name)?)?;
         }
         self.write_kubeconfig()
+    }
+
+    /// The certificates that are held in memory, by file name.
+    fn in_use(&self) -> [(&str, &RotatingIdentity); 4] {
+        [
+            ("server", &self.server),
+            ("peer", &self.peer),
+            ("kubelet-client", &self.kubelet_client),
+            ("front-proxy-client", &self.front_proxy_client),
+        ]
+    }
+
+    /// What the API server needs to proxy requests to extension API servers.
+    pub fn front_proxy(&self) -> FrontProxy {
+        FrontProxy {
+            ca_pem: self.keys.front_proxy_ca.certificate_pem().to_owned(),
+            client_ca_pem: self.keys.ca.certificate_pem().to_owned(),
+            identity: self.front_proxy_client.clone(),
+        }
     }
 
     /// Writes the administrator's kubeconfig to the data directory.
@@ -137,13 +161,15 @@ enum Renewal {
     All,
 }
 
-fn profile(names: &ServerNames, name: &str) -> Profile {
+/// The issuer and the content of the certificate with the file name `name`.
+fn profile<'a>(keys: &'a ClusterKeys, names: &ServerNames, name: &str) -> (&'a Authority, Profile) {
     match name {
-        "server" => Profile::server("kube-apiserver", names.all(), CERTIFICATE_LIFETIME),
-        "kubelet-client" => Profile::client("kube-apiserver-kubelet-client", &[], CERTIFICATE_LIFETIME),
-        "admin" => Profile::client("system:admin", &["system:masters"], CERTIFICATE_LIFETIME),
-        "peer" => Profile::peer(names.name.clone(), names.all(), CERTIFICATE_LIFETIME),
-        _ => Profile::client("root", &[], CERTIFICATE_LIFETIME),
+        "server" => (&keys.ca, Profile::server("kube-apiserver", names.all(), CERTIFICATE_LIFETIME)),
+        "kubelet-client" => (&keys.ca, Profile::client(KUBELET_CLIENT, &[], CERTIFICATE_LIFETIME)),
+        "front-proxy-client" => (&keys.front_proxy_ca, Profile::client(FrontProxy::CLIENT_NAME, &[], CERTIFICATE_LIFETIME)),
+        "admin" => (&keys.ca, Profile::client("system:admin", &["system:masters"], CERTIFICATE_LIFETIME)),
+        "peer" => (&keys.etcd_ca, Profile::peer(names.name.clone(), names.all(), CERTIFICATE_LIFETIME)),
+        _ => (&keys.etcd_ca, Profile::client("root", &[], CERTIFICATE_LIFETIME)),
     }
 }
 
@@ -151,9 +177,8 @@ fn profile(names: &ServerNames, name: &str) -> Profile {
 fn issue_certificates(keys: &ClusterKeys, pki: &Path, names: &ServerNames, which: Renewal) -> Result<Vec<&'static str>> {
     let now = SystemTime::now();
     let mut issued = Vec::new();
-    for (name, uses_etcd_ca) in CERTIFICATES {
-        let authority = if uses_etcd_ca { &keys.etcd_ca } else { &keys.ca };
-        let profile = profile(names, name);
+    for name in CERTIFICATES {
+        let (authority, profile) = profile(keys, names, name);
         if which == Renewal::Due && is_still_valid(pki, name, &profile, authority, now) {
             continue;
         }
@@ -223,13 +248,30 @@ mod tests {
         assert_eq!(admin.subject.organizations, ["system:masters"]);
     }
 
+    #[test]
+    fn servers_agree_on_a_separate_front_proxy_ca_without_storing_it() {
+        let (dir, keys) = (tempfile::tempdir().unwrap(), Arc::new(ClusterKeys::create().unwrap()));
+        let pki = dir.path().join("pki");
+        keys.save(&pki).unwrap();
+        let front_proxy = issued(&keys, dir.path(), &[]).front_proxy();
+        let loaded = ClusterKeys::load(&pki).unwrap().unwrap();
+        assert_eq!(loaded.front_proxy_ca.certificate_pem(), front_proxy.ca_pem);
+        for name in CERTIFICATES {
+            let certificate = read_identity(&pki, name).unwrap().certificate_pem;
+            let issuers = [&*loaded.ca, &loaded.etcd_ca, &loaded.front_proxy_ca].map(|authority| authority.has_issued(&certificate));
+            assert_eq!(issuers == [false, false, true], name == "front-proxy-client", "{name}");
+        }
+        let client = certificate_info(&read_identity(&pki, "front-proxy-client").unwrap().certificate_pem).unwrap();
+        assert_eq!(client.subject.common_name, "system:auth-proxy");
+    }
+
     /// This happens when a server fails to create its own cluster and then joins another.
     #[test]
     fn certificates_of_another_cluster_are_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let [first, second] = [(); 2].map(|()| {
             issued(&Arc::new(ClusterKeys::create().unwrap()), dir.path(), &[]);
-            CERTIFICATES.map(|(name, _)| read_identity(&dir.path().join("pki"), name).unwrap().certificate_pem)
+            CERTIFICATES.map(|name| read_identity(&dir.path().join("pki"), name).unwrap().certificate_pem)
         });
         assert!(first.iter().all(|certificate| !second.contains(certificate)));
     }
@@ -237,7 +279,7 @@ mod tests {
     #[test]
     fn a_certificate_from_the_future_is_replaced() {
         let (dir, keys, now) = (tempfile::tempdir().unwrap(), ClusterKeys::create().unwrap(), SystemTime::now());
-        let profile = profile(&names(&[]), "server");
+        let (_, profile) = profile(&keys, &names(&[]), "server");
         let stays = |made: SystemTime, now: SystemTime| {
             write_identity(dir.path(), "server", &keys.ca.issue(&profile, made).unwrap()).unwrap();
             is_still_valid(dir.path(), "server", &profile, &keys.ca, now)
@@ -250,18 +292,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let pki = dir.path().join("pki");
         let certificates = issued(&Arc::new(ClusterKeys::create().unwrap()), dir.path(), &[]);
-        let keys = || CERTIFICATES.map(|(name, _)| read_identity(&pki, name).unwrap().key_pem);
+        let keys = || CERTIFICATES.map(|name| read_identity(&pki, name).unwrap().key_pem);
         let old = keys();
         certificates.renew(Renewal::Due).unwrap();
         assert_eq!(keys(), old, "nothing is due");
 
         let end = certificates.rotate().unwrap();
-        for ((name, _), (old, new)) in CERTIFICATES.iter().zip(old.iter().zip(&keys())) {
+        for (name, (old, new)) in CERTIFICATES.iter().zip(old.iter().zip(&keys())) {
             assert_ne!(old, new, "{name}");
             assert_eq!(certificate_info(&read_identity(&pki, name).unwrap().certificate_pem).unwrap().not_after, end, "{name}");
         }
-        let in_use = [("server", &certificates.server), ("peer", &certificates.peer), ("kubelet-client", &certificates.kubelet_client)];
-        for (name, identity) in in_use {
+        for (name, identity) in certificates.in_use() {
             let written = CertificateDer::from_pem_slice(read_identity(&pki, name).unwrap().certificate_pem.as_bytes()).unwrap();
             assert_eq!(identity.resolve(&[], &[]).unwrap().cert, [written], "{name}");
         }
@@ -274,7 +315,7 @@ mod tests {
     fn a_key_that_does_not_match_its_certificate_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let (pki, keys) = (dir.path().join("pki"), Arc::new(ClusterKeys::create().unwrap()));
-        for (name, _) in CERTIFICATES {
+        for name in CERTIFICATES {
             issued(&keys, dir.path(), &[]);
             write_private(&pki.join(format!("{name}.key")), &tricorn_pki::new_key().unwrap().0).unwrap();
             issued(&keys, dir.path(), &[]);

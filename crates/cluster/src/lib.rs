@@ -15,10 +15,10 @@ pub mod routes;
 mod server_file;
 mod tokens;
 
-pub use certificates::{ServerCertificates, ServerNames};
+pub use certificates::{KUBELET_CLIENT, ServerCertificates, ServerNames};
 pub use keys::ClusterKeys;
 pub use server_file::ServerFile;
-pub use tokens::JoinTokens;
+pub use tokens::{AGENT_JOINERS, JoinTokens, SERVER_JOINERS};
 
 // Only unifies Cargo's features.
 #[cfg(test)]

@@ -7,7 +7,8 @@ use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use tricorn_pki::{
-    Authority, Claims, JoinToken, Profile, Role, ServiceAccountKey, Usage, Verifier, certificate_info, public_key_from_pem, subject,
+    Authority, Claims, JoinToken, KeyUsages, Profile, Role, ServiceAccountKey, SigningRequest, Verifier, certificate_info,
+    public_key_from_pem, subject,
 };
 use tricorn_registry::ContinueToken;
 
@@ -50,7 +51,9 @@ pub fn certificate(bytes: &[u8]) -> bool {
     let text = STANDARD.encode(bytes);
     let pem = |what: &str| format!("-----BEGIN {what}-----\n{text}\n-----END {what}-----\n");
     let now = SystemTime::UNIX_EPOCH + NOW;
-    let signed = AUTHORITY.as_ref().map(|authority| authority.sign_request(&pem("CERTIFICATE REQUEST"), Usage::Client, now, DAY));
+    let request = SigningRequest::read(pem("CERTIFICATE REQUEST").as_bytes()).and_then(|request| request.verify()).ok();
+    let usages = KeyUsages { is_server: false, digital_signature: true, key_encipherment: false };
+    let signed = AUTHORITY.as_ref().zip(request).map(|(authority, request)| authority.sign_request(&request, usages, now..now + DAY));
     let accepted = [
         signed.is_some_and(|signed| signed.is_ok()),
         subject(bytes).is_ok(),

@@ -1,17 +1,19 @@
 //! A certificate authority, and the profiles of the certificates that it issues.
 
 use std::net::IpAddr;
+use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, SanType, SubjectPublicKeyInfo,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    SanType, SubjectPublicKeyInfo,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
+use crate::derived::DerivedKey;
 use crate::inspect::parse;
-use crate::{Error, sha256_hex};
+use crate::{Error, KeyUsages, VerifiedRequest, not_after, sha256_hex};
 
 /// Certificates are backdated by this much, so that a peer whose clock lags (by a wrong daylight saving offset, say) accepts them.
 const CLOCK_SKEW: Duration = Duration::from_hours(1);
@@ -100,13 +102,22 @@ impl Authority {
     pub fn create(common_name: &str, now: SystemTime, lifetime: Duration) -> Result<Self, Error> {
         let what = || format!("certificate authority {common_name:?}");
         let key = key_pair().map_err(|error| Error::create(what(), error))?;
-        let mut params = CertificateParams::default();
-        params.distinguished_name = distinguished_name(common_name, &[])?;
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let mut params = authority_params(common_name)?;
         set_validity(&mut params, now, lifetime);
         let certificate = params.self_signed(&key).map_err(|error| Error::create(what(), error))?;
         Ok(Self { certificate_pem: certificate.pem(), certificate_der: certificate.der().clone(), issuer: Issuer::new(params, key) })
+    }
+
+    /// A separate root CA with the same validity, whose key is derived from this CA's key and `common_name`. Neither CA's certificates are
+    /// valid under the other. The result is the same wherever and whenever it is computed.
+    pub fn derive(&self, common_name: &str) -> Result<Self, Error> {
+        let what = || format!("certificate authority {common_name:?}");
+        let key = DerivedKey::new(self.issuer.key(), common_name).map_err(|error| Error::create(what(), error))?;
+        let own = parse(&self.certificate_der)?;
+        let mut params = authority_params(common_name)?;
+        (params.not_before, params.not_after) = (own.validity().not_before.to_datetime(), own.validity().not_after.to_datetime());
+        let certificate = params.self_signed(&key).map_err(|error| Error::create(what(), error))?;
+        Ok(Self { certificate_pem: certificate.pem(), certificate_der: certificate.der().clone(), issuer: Issuer::new(params, key.pair) })
     }
 
     /// Loads a CA from the output of [`Self::certificate_pem`] and [`Self::key_pem`].
@@ -157,7 +168,15 @@ impl Authority {
         let organizations: Vec<&str> = profile.organizations.iter().map(String::as_str).collect();
         params.distinguished_name = distinguished_name(&profile.common_name, &organizations)?;
         params.subject_alt_names = profile.names.iter().map(|name| alternative_name(name)).collect::<Result<_, _>>()?;
-        self.restrict(&mut params, profile.usage, now, profile.lifetime);
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
+        params.extended_key_usages = match profile.usage {
+            Usage::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
+            Usage::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
+            Usage::Peer => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
+        };
+        set_validity(&mut params, now, profile.lifetime);
         Ok(params)
     }
 
@@ -171,28 +190,23 @@ impl Authority {
             .map_err(|error| Error::create(format!("certificate for {:?}", profile.common_name), error))
     }
 
-    /// Issues a certificate for a signing request (PEM). Only the subject, names and public key come from the request. The caller must
-    /// first check that the requester may have that subject.
-    pub fn sign_request(&self, request_pem: &str, usage: Usage, now: SystemTime, lifetime: Duration) -> Result<String, Error> {
-        let mut request =
-            CertificateSigningRequestParams::from_pem(request_pem).map_err(|error| Error::read("certificate signing request", error))?;
-        self.restrict(&mut request.params, usage, now, lifetime);
-        let certificate = request.signed_by(&self.issuer).map_err(|error| Error::create("certificate for a signing request", error))?;
-        Ok(certificate.pem())
+    /// Issues a certificate (PEM) for a signing request. It expires no later than this CA. The caller must first check that the requester
+    /// may have the subject and the names.
+    pub fn sign_request(&self, request: &VerifiedRequest, usages: KeyUsages, validity: Range<SystemTime>) -> Result<String, Error> {
+        let end = validity.end.min(not_after(&self.certificate_der)?);
+        if end <= validity.start {
+            return Err(Error::create("certificate for a signing request", "the certificate authority has expired"));
+        }
+        request.certificate(usages, validity.start..end, &parse(&self.certificate_der)?, self.issuer.key())
     }
+}
 
-    /// Sets the fields that a requester must not choose.
-    fn restrict(&self, params: &mut CertificateParams, usage: Usage, now: SystemTime, lifetime: Duration) {
-        params.is_ca = IsCa::ExplicitNoCa;
-        params.use_authority_key_identifier_extension = true;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
-        params.extended_key_usages = match usage {
-            Usage::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
-            Usage::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
-            Usage::Peer => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
-        };
-        set_validity(params, now, lifetime);
-    }
+fn authority_params(common_name: &str) -> Result<CertificateParams, Error> {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = distinguished_name(common_name, &[])?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    Ok(params)
 }
 
 /// Generates a P-256 key: tokens are signed with ES256, and a handshake with P-384 costs several times as much.

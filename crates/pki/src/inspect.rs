@@ -1,6 +1,6 @@
 //! Reads the subject, names and validity of a certificate.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 use rustls::pki_types::CertificateDer;
@@ -107,16 +107,13 @@ fn names_of(certificate: &X509Certificate<'_>) -> Result<Vec<String>, Error> {
 fn name_text(name: &GeneralName<'_>) -> Option<String> {
     match name {
         GeneralName::DNSName(name) => Some((*name).to_owned()),
-        GeneralName::IPAddress(bytes) => {
-            let address = if let Ok(four) = <[u8; 4]>::try_from(*bytes) {
-                IpAddr::from(Ipv4Addr::from(four))
-            } else {
-                IpAddr::from(Ipv6Addr::from(<[u8; 16]>::try_from(*bytes).ok()?))
-            };
-            Some(address.to_string())
-        }
+        GeneralName::IPAddress(bytes) => ip_address(bytes).map(|address| address.to_string()),
         _ => None,
     }
+}
+
+pub(crate) fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
+    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
 fn system_time(seconds: i64) -> SystemTime {

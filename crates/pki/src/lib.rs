@@ -3,7 +3,10 @@
 //! It must not use sockets or the Kubernetes API, and callers pass in the time. Authorization is left to them. Only [`files`] does I/O.
 
 mod authority;
+mod bootstrap_token;
 mod bundle;
+mod der;
+mod derived;
 mod error;
 pub mod files;
 mod inspect;
@@ -12,6 +15,7 @@ mod kubeconfig;
 mod pair;
 mod provider;
 mod request;
+mod requested;
 mod service_account;
 mod tls;
 mod trust_anchors;
@@ -19,6 +23,7 @@ mod unverified;
 mod verify;
 
 pub use authority::{Authority, Identity, Profile, Usage, new_key, public_key_hash};
+pub use bootstrap_token::BootstrapSecret;
 pub use bundle::bundle_errors;
 pub use error::Error;
 pub use inspect::{CertificateInfo, Subject, certificate_info, names, not_after, subject};
@@ -27,7 +32,10 @@ pub use kubeconfig::{Credentials, Kubeconfig};
 pub use pair::{first_key, key_pair_error};
 pub use provider::provider;
 pub use request::{SigningRequest, check_issued};
-pub use service_account::{Claims, KubernetesClaims, Reference, ServiceAccountKey, TokenError, Verifier, public_key_from_pem};
+pub use requested::{AlternativeNames, KeyUsages, VerifiedRequest, new_request, was_requested};
+pub use service_account::{
+    Claims, KubernetesClaims, LegacyClaims, Reference, ServiceAccountKey, TokenError, Verifier, public_key_from_pem,
+};
 pub use tls::{ClientAuth, RotatingIdentity, TlsPolicy, client_config, server_config};
 pub use unverified::unverified_client_config;
 pub use verify::{Allowed, Authorities, Revoked};

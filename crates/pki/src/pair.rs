@@ -1,19 +1,17 @@
 //! Checks that a PEM certificate and a PEM private key belong together.
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use rustls::crypto::KeyProvider;
 use rustls::pki_types::PrivateKeyDer;
 use x509_parser::pem::Pem;
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
+use crate::der;
 use crate::inspect::parse;
 use crate::provider::KeyLoader;
 
 pub(crate) const CERTIFICATE: &str = "CERTIFICATE";
 pub(crate) const MALFORMED: &str = "x509: malformed certificate";
-/// The ASN.1 tag with which every private key format starts.
-const SEQUENCE: u8 = 0x30;
 
 /// Why a certificate and key (both PEM) are not a valid pair, in the words of Go's `crypto/tls`. `None` if they are, or if the key's type
 /// is not supported here.
@@ -24,7 +22,8 @@ pub fn key_pair_error(certificate: &[u8], key: &[u8]) -> Option<String> {
     };
     let Some(key) = key.iter().find(|block| is_key(&block.label)) else { return Some(no_key(&labels(&key))) };
     let Ok(leaf) = parse(&leaf.contents) else { return Some(MALFORMED.to_owned()) };
-    let private = PrivateKeyDer::try_from(key.contents.as_slice()).ok().filter(|_| key.contents.first() == Some(&SEQUENCE));
+    // Every private key format is a sequence.
+    let private = PrivateKeyDer::try_from(key.contents.as_slice()).ok().filter(|_| key.contents.first() == Some(&der::SEQUENCE));
     let Some(private) = private else { return Some("tls: failed to parse private key".to_owned()) };
     let private = KeyLoader.load_private_key(private.clone_key()).ok()?;
     let public = private.public_key()?;
@@ -42,12 +41,10 @@ pub fn key_pair_error(certificate: &[u8], key: &[u8]) -> Option<String> {
 /// The first private or public key in a PEM document, re-encoded in the strict form of RFC 7468. A certificate yields its public key.
 pub fn first_key(pem: &[u8]) -> Option<String> {
     let block = blocks(pem).into_iter().find(|block| block.label == CERTIFICATE || block.label.ends_with(" KEY"))?;
-    let (label, text) = match block.label.as_str() {
-        CERTIFICATE => ("PUBLIC KEY", BASE64_STANDARD.encode(parse(&block.contents).ok()?.public_key().raw)),
-        label => (label, BASE64_STANDARD.encode(&block.contents)),
-    };
-    let lines: Vec<_> = text.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
-    Some(format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n")))
+    Some(match block.label.as_str() {
+        CERTIFICATE => der::pem("PUBLIC KEY", parse(&block.contents).ok()?.public_key().raw),
+        label => der::pem(label, &block.contents),
+    })
 }
 
 pub(crate) fn blocks(pem: &[u8]) -> Vec<Pem> {

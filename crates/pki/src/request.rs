@@ -8,11 +8,12 @@ use x509_parser::public_key::PublicKey;
 
 use crate::inspect::parse;
 use crate::pair::{CERTIFICATE, MALFORMED, blocks};
+use crate::{Subject, VerifiedRequest};
 
 /// The RSA key sizes whose signatures ring can verify.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 
-const LABEL: &str = "CERTIFICATE REQUEST";
+pub(crate) const LABEL: &str = "CERTIFICATE REQUEST";
 
 /// A PEM block labelled as a signing request. It is parsed on each method call, which fails if the content is invalid.
 pub struct SigningRequest(Pem);
@@ -38,7 +39,7 @@ impl SigningRequest {
         self.in_subject(&OID_X509_ORGANIZATION_NAME)
     }
 
-    /// Verifies the self-signature. Unsupported keys and algorithms, such as P-521, pass, so the signer must verify it again.
+    /// Verifies the self-signature. Unsupported keys and algorithms, such as P-521, pass, so a signer must call [`Self::verify`].
     pub fn check_signature(&self) -> Result<(), String> {
         let request = self.parsed()?;
         let message = match request.certification_request_info.subject_pki.parsed() {
@@ -51,6 +52,13 @@ impl SigningRequest {
             Ok(()) | Err(X509Error::SignatureUnsupportedAlgorithm) => Ok(()),
             Err(_) => Err(message.to_owned()),
         }
+    }
+
+    /// Verifies the self-signature, refusing unsupported keys, and returns what the request asks for.
+    pub fn verify(&self) -> Result<VerifiedRequest, String> {
+        // Of several common names, Go takes the last.
+        let subject = Subject { common_name: self.common_names()?.pop().unwrap_or_default(), organizations: self.organizations()? };
+        VerifiedRequest::new(&self.parsed()?, subject)
     }
 
     fn parsed(&self) -> Result<X509CertificationRequest<'_>, String> {

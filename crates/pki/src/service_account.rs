@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use rcgen::{KeyPair, PublicKeyData};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -13,6 +14,8 @@ use crate::authority::key_pair;
 
 /// The allowed clock skew: a token is accepted this long before its `nbf`.
 const LEEWAY_SECONDS: i64 = 60;
+/// The issuer of the tokens that are kept in Secrets.
+const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
 
 /// Name and uid of an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +69,47 @@ pub struct Claims {
     pub nbf: i64,
     /// `system:serviceaccount:NAMESPACE:NAME`
     pub sub: String,
+}
+
+/// The claims of a token that is kept in a Secret. It has no audience and does not expire.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LegacyClaims {
+    iss: String,
+    /// Namespace of the service account and the Secret.
+    #[serde(rename = "kubernetes.io/serviceaccount/namespace")]
+    pub namespace: String,
+    /// The name of the Secret.
+    #[serde(rename = "kubernetes.io/serviceaccount/secret.name")]
+    pub secret: String,
+    /// The name of the service account.
+    #[serde(rename = "kubernetes.io/serviceaccount/service-account.name")]
+    pub account: String,
+    /// Its UID.
+    #[serde(rename = "kubernetes.io/serviceaccount/service-account.uid")]
+    pub account_uid: String,
+    /// `system:serviceaccount:NAMESPACE:NAME`
+    pub sub: String,
+}
+
+impl LegacyClaims {
+    /// The type of the Secrets that hold such tokens.
+    pub const SECRET_TYPE: &str = "kubernetes.io/service-account-token";
+    /// The Secret's label with the date on which the token was last used.
+    pub const LAST_USED_LABEL: &str = "kubernetes.io/legacy-token-last-used";
+    /// The Secret's label with the date since which the token is refused, because it was unused for too long.
+    pub const INVALID_SINCE_LABEL: &str = "kubernetes.io/legacy-token-invalid-since";
+
+    /// The claims for a token of `account` in the Secret called `secret`.
+    pub fn new(namespace: &str, account: Reference, secret: &str) -> Self {
+        Self {
+            iss: LEGACY_ISSUER.to_owned(),
+            sub: format!("system:serviceaccount:{namespace}:{}", account.name),
+            namespace: namespace.to_owned(),
+            secret: secret.to_owned(),
+            account: account.name,
+            account_uid: account.uid,
+        }
+    }
 }
 
 /// Why a token is not accepted.
@@ -147,8 +191,8 @@ impl ServiceAccountKey {
         &self.id
     }
 
-    /// Returns a signed token with `claims`.
-    pub fn sign(&self, claims: &Claims) -> Result<String, Error> {
+    /// Returns a signed token with `claims`, which are [`Claims`] or [`LegacyClaims`].
+    pub fn sign(&self, claims: &impl Serialize) -> Result<String, Error> {
         let mut header = Header::new(Algorithm::ES256);
         header.typ = None;
         header.kid = Some(self.id.clone());
@@ -194,15 +238,7 @@ impl Verifier {
     /// Checks signature, issuer, times and audience of `token`; `now` in Unix seconds. One of `audiences` must be among the
     /// token's. Whether service account, pod and node still exist is for the caller to look up.
     pub fn verify(&self, token: &str, now: i64, audiences: &[String]) -> Result<Claims, TokenError> {
-        if !crate::has_short_header(token) {
-            return Err(TokenError::NotOurs);
-        }
-        let header = jsonwebtoken::decode_header(token).map_err(|_| TokenError::NotOurs)?;
-        let issuer = unverified_issuer(token).ok_or(TokenError::NotOurs)?;
-        if !self.issuers.contains(&issuer) {
-            return Err(TokenError::NotOurs);
-        }
-        let claims = self.check_signature(token, header.kid.as_deref())?;
+        let claims: Claims = self.signed_claims(token, |issuer| self.issuers.iter().any(|known| known == issuer))?;
         if now >= claims.exp {
             return Err(TokenError::Expired);
         }
@@ -215,8 +251,18 @@ impl Verifier {
         Ok(claims)
     }
 
-    /// Tries the key that the token names, or all of them when it names none.
-    fn check_signature(&self, token: &str, id: Option<&str>) -> Result<Claims, TokenError> {
+    /// Checks the signature of a token from a Secret. Whether the Secret still holds it is for the caller to look up.
+    pub fn verify_legacy(&self, token: &str) -> Result<LegacyClaims, TokenError> {
+        self.signed_claims(token, |issuer| issuer == LEGACY_ISSUER)
+    }
+
+    /// Checks the issuer and the signature. Tries the key that the token names, or all of them when it names none.
+    fn signed_claims<C: DeserializeOwned>(&self, token: &str, is_issuer: impl Fn(&str) -> bool) -> Result<C, TokenError> {
+        if !crate::has_short_header(token) || !unverified_issuer(token).is_some_and(|issuer| is_issuer(&issuer)) {
+            return Err(TokenError::NotOurs);
+        }
+        let header = jsonwebtoken::decode_header(token).map_err(|_| TokenError::NotOurs)?;
+        let id = header.kid.as_deref();
         let mut validation = Validation::new(Algorithm::ES256);
         validation.required_spec_claims.clear();
         // The caller checks the times and the audience, with the time that it was given.
@@ -224,7 +270,7 @@ impl Verifier {
         validation.validate_aud = false;
         let mut last = TokenError::Invalid("signed by a key that is not known".to_owned());
         for key in self.keys.iter().filter(|key| id.is_none_or(|id| id == key.id)) {
-            match jsonwebtoken::decode::<Claims>(token, &key.key, &validation) {
+            match jsonwebtoken::decode::<C>(token, &key.key, &validation) {
                 Ok(data) => return Ok(data.claims),
                 Err(error) => last = TokenError::Invalid(error.to_string()),
             }

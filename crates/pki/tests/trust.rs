@@ -312,21 +312,104 @@ fn a_ca_round_trips_through_pem() {
     assert!(Authority::from_pem(authority.certificate_pem(), &untrusted.key_pem()).is_err(), "the key of another one");
 }
 
+const CLIENT_USAGES: KeyUsages = KeyUsages { is_server: false, digital_signature: true, key_encipherment: false };
+
+/// The certificate for a request (PEM), valid for a year.
+fn sign(authority: &Authority, request: &str, usages: KeyUsages) -> Result<String, String> {
+    let (request, now) = (SigningRequest::read(request.as_bytes())?.verify()?, SystemTime::now());
+    authority.sign_request(&request, usages, now..now + YEAR).map_err(|error| error.to_string())
+}
+
 #[test]
-fn a_signing_request_keeps_its_subject_but_cannot_become_a_ca() {
+fn a_requested_certificate_has_all_groups_and_only_its_one_purpose() {
     let authority = authority();
-    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
-    let mut params = rcgen::CertificateParams::new(vec!["w1".to_owned(), "10.0.0.1".to_owned()]).unwrap();
-    params.distinguished_name.push(rcgen::DnType::CommonName, "system:node:w1");
-    params.distinguished_name.push(rcgen::DnType::OrganizationName, "system:nodes");
-    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let request = params.serialize_request(&key).unwrap().pem().unwrap();
-    let signed = authority.sign_request(&request, Usage::Client, SystemTime::now(), YEAR).unwrap();
-    let info = certificate_info(&signed).unwrap();
-    assert!(!info.is_authority, "a request must not make an authority");
-    assert_eq!(info.subject, Subject { common_name: "system:node:w1".into(), organizations: vec!["system:nodes".into()] });
-    assert_eq!(info.names, ["w1", "10.0.0.1"]);
-    assert!(info.remaining(SystemTime::now()).unwrap() <= YEAR);
+    let wanted = Subject { common_name: "zoë@example.org".into(), organizations: ["c", "a", "b b", "d"].map(Into::into).to_vec() };
+    let names = AlternativeNames { dns: vec!["api.example".into()], addresses: vec!["::1".parse().unwrap()], ..Default::default() };
+    let (key_pem, request) = new_request(&wanted, &names).unwrap();
+    let identity = |usages| {
+        let certificate_pem = sign(&authority, &request, usages).unwrap();
+        RotatingIdentity::new(&Identity { certificate_pem, key_pem: key_pem.clone() }).unwrap()
+    };
+    let (client, server) = (identity(CLIENT_USAGES), identity(KeyUsages { is_server: true, ..CLIENT_USAGES }));
+    let connect = |server: &Arc<RotatingIdentity>, client: &Arc<RotatingIdentity>, name| {
+        let server = server_config(server.clone(), &ClientAuth::Required(trusting(authority.certificate_pem())), &[]).unwrap();
+        handshake(server, client_config(authority.certificate_pem(), Some(client.clone()), &[]).unwrap(), name)
+    };
+    for name in ["api.example", "::1"] {
+        assert_eq!(connect(&server, &client, name).unwrap().as_ref(), Some(&wanted));
+    }
+    assert!(connect(&client, &client, "api.example").is_err(), "a client certificate used by a server");
+    assert!(connect(&server, &server, "api.example").is_err(), "a server certificate used by a client");
+}
+
+#[test]
+fn openssls_requests_are_signed_without_their_extensions() {
+    let (dir, authority) = (tempfile::tempdir().unwrap(), authority());
+    std::fs::write(dir.path().join("ca.crt"), authority.certificate_pem()).unwrap();
+    let openssl = |arguments: &str| {
+        let output = Command::new("openssl").args(arguments.split(' ')).current_dir(dir.path()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let curve = |name: &str| format!("ec -pkeyopt ec_paramgen_curve:{name}");
+    let keys =
+        [("rsa:2048".into(), true), ("ed25519".into(), true), (curve("P-384"), true), (curve("P-521"), true), ("rsa:1024".into(), false)];
+    for (key, is_signed) in keys {
+        let request = openssl(&format!(
+            "req -new -newkey {key} -nodes -keyout key -subj /CN=Users/O=a/OU=x/O=b/O=c/CN=alice -addext basicConstraints=CA:TRUE \
+             -addext extendedKeyUsage=serverAuth -addext subjectAltName=email:a@example.org,URI:spiffe://a/b"
+        ));
+        let certificate = sign(&authority, &request, CLIENT_USAGES);
+        assert_eq!(certificate.is_ok(), is_signed, "{key}: {certificate:?}");
+        let Ok(certificate) = certificate else { continue };
+        std::fs::write(dir.path().join("user.crt"), &certificate).unwrap();
+        openssl("verify -x509_strict -purpose sslclient -CAfile ca.crt user.crt");
+        let text = openssl("x509 -in user.crt -noout -text -nameopt compat");
+        for part in ["Subject: OU=x, O=a, O=b, O=c, CN=alice", "CA:FALSE", "email:a@example.org, URI:spiffe://a/b"] {
+            assert!(text.contains(part) && !text.contains("Server Authentication"), "{part} is not in {text}");
+        }
+    }
+}
+
+#[test]
+fn a_requested_certificate_is_marked_and_ends_with_its_ca() {
+    let authority = Authority::create("short", SystemTime::now(), YEAR / 2).unwrap();
+    let (_, request) = new_request(&Subject { common_name: "a".into(), organizations: Vec::new() }, &Default::default()).unwrap();
+    let requested = sign(&authority, &request, CLIENT_USAGES).unwrap();
+    assert_eq!(certificate_info(&requested).unwrap().not_after, certificate_info(authority.certificate_pem()).unwrap().not_after);
+    let issued = authority.issue(&Profile::client("a", &[], YEAR), SystemTime::now()).unwrap().certificate_pem;
+    let is_marked = |pem: String| was_requested(&rustls::pki_types::CertificateDer::from_pem_slice(pem.as_bytes()).unwrap());
+    assert_eq!([requested, issued].map(is_marked), [true, false]);
+    let expired = Authority::create("expired", SystemTime::now() - 2 * YEAR, YEAR).unwrap();
+    assert!(sign(&expired, &request, CLIENT_USAGES).unwrap_err().contains("has expired"));
+}
+
+#[test]
+fn a_derived_ca_is_reproducible_and_shares_no_trust_with_its_parent() {
+    let parent = authority();
+    let (derived, loaded) = (parent.derive("a").unwrap(), Authority::from_pem(parent.certificate_pem(), &parent.key_pem()).unwrap());
+    assert_eq!(loaded.derive("a").unwrap().certificate_pem(), derived.certificate_pem());
+    assert_ne!(parent.derive("b").unwrap().key_pem(), derived.key_pem());
+    assert_ne!(authority().derive("a").unwrap().key_pem(), derived.key_pem());
+    for (trusted, issuer, is_accepted) in [(&derived, &derived, true), (&derived, &parent, false), (&parent, &derived, false)] {
+        let client = RotatingIdentity::new(&issuer.issue(&Profile::client("proxy", &[], YEAR), SystemTime::now()).unwrap()).unwrap();
+        let server = server_config(server_identity(&parent), &ClientAuth::Required(trusting(trusted.certificate_pem())), &[]).unwrap();
+        let client = client_config(parent.certificate_pem(), Some(client), &[]).unwrap();
+        assert_eq!(handshake(server, client, "api.example").is_ok(), is_accepted);
+    }
+}
+
+#[test]
+fn legacy_and_bound_tokens_do_not_pass_for_each_other() {
+    let key = ServiceAccountKey::create().unwrap();
+    let verifier = key.verifier(vec![claims().iss]);
+    let legacy = LegacyClaims::new("default", Reference { name: "builder".into(), uid: "u1".into() }, "builder-token");
+    let token = key.sign(&legacy).unwrap();
+    assert_eq!(verifier.verify_legacy(&token), Ok(legacy.clone()));
+    assert_eq!(verifier.verify(&token, 1_500, &claims().aud), Err(TokenError::NotOurs));
+    assert_eq!(verifier.verify_legacy(&key.sign(&claims()).unwrap()), Err(TokenError::NotOurs));
+    let foreign = ServiceAccountKey::create().unwrap().sign(&legacy).unwrap();
+    assert!(matches!(verifier.verify_legacy(&foreign), Err(TokenError::Invalid(_))));
 }
 
 fn claims() -> Claims {

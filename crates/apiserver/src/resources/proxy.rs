@@ -16,7 +16,12 @@ use links::{Links, MAX_PAGE_BYTES};
 use tricorn_meta::Status;
 
 /// Forwards the request to the node, pod or Service that its path names.
-pub(super) async fn serve(egress: &Egress, context: &RequestContext, handler: &ResourceHandler, mut request: Request<Body>) -> HandlerResult {
+pub(super) async fn serve(
+    egress: &Egress,
+    context: &RequestContext,
+    handler: &ResourceHandler,
+    mut request: Request<Body>,
+) -> HandlerResult {
     let upstream = resolve(egress, Target::new(handler, context)).await?;
     let (path, rest) = (context.info.path.as_str(), context.info.rest.as_str());
     let query = if context.query.raw.is_empty() { String::new() } else { format!("?{}", context.query.raw) };

@@ -7,7 +7,23 @@ use crate::handlers::RuntimeConfig;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
-use tricorn_pki::{ServiceAccountKey, Verifier};
+use tricorn_pki::{RotatingIdentity, ServiceAccountKey, Verifier};
+
+/// The credentials with which the API server passes users on to extension API servers.
+#[derive(Clone)]
+pub struct FrontProxy {
+    /// The CA (PEM) that issued `identity`. It issues nothing else, and its certificates are not valid for users.
+    pub ca_pem: String,
+    /// The CA (PEM) of users' certificates.
+    pub client_ca_pem: String,
+    /// The client certificate, whose common name is [`Self::CLIENT_NAME`].
+    pub identity: Arc<RotatingIdentity>,
+}
+
+impl FrontProxy {
+    /// The common name of the client certificate.
+    pub const CLIENT_NAME: &str = "system:auth-proxy";
+}
 
 /// The configuration of an API server.
 pub struct ApiServerConfig {
@@ -35,6 +51,8 @@ pub struct ApiServerConfig {
     pub token_authenticator: Option<Arc<dyn TokenAuthenticator>>,
     /// The client certificate and CA for connections to kubelets. Without it, logs, exec, attach and port-forward fail.
     pub kubelet_tls: Option<Arc<rustls::ClientConfig>>,
+    /// The client certificate and CAs for extension API servers.
+    pub front_proxy: Option<FrontProxy>,
     /// Served under `/tricorn/` after authentication and before authorization.
     pub extra_routes: axum::Router,
     /// Whether requests without credentials are accepted as `system:anonymous`.
@@ -88,6 +106,7 @@ impl ApiServerConfig {
             issuer,
             token_authenticator: None,
             kubelet_tls: None,
+            front_proxy: None,
             extra_routes: axum::Router::new(),
             anonymous: true,
             runtime_config: RuntimeConfig::default(),

@@ -89,6 +89,11 @@ pub(super) fn pod_references(pod: &Value) -> Vec<Reference> {
     out
 }
 
+/// The names of the Secrets that a pod references.
+pub fn pod_secret_names(pod: &Value) -> impl Iterator<Item = String> {
+    pod_references(pod).into_iter().filter(|(kind, _)| *kind == ObjectKind::Secret).map(|(_, name)| name)
+}
+
 /// Names of secrets that a volume source needs for mounting.
 fn secrets_of_source(volume: &Value) -> impl Iterator<Item = &str> {
     let plain = ["secret.secretName", "azureFile.secretName", "csi.nodePublishSecretRef.name"];

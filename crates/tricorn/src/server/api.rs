@@ -48,6 +48,7 @@ pub fn api_config(
     api.reserve_cluster_dns = !config.disabled.contains(&Addon::Dns);
     api.token_authenticator = Some(Arc::new(tokens.clone()));
     api.kubelet_tls = Some(Arc::new(kubelet_tls));
+    api.front_proxy = Some(certificates.front_proxy());
     api.extra_routes = router(RouteState {
         name: config.join.name.clone(),
         serving_names: server_names(config, settings)?.all(),
