@@ -39,7 +39,8 @@ pub(super) async fn serve(
     if let Some(location) = response.headers().get(LOCATION).and_then(|location| links.url(location.to_str().ok()?)) {
         response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).map_err(Status::internal)?);
     }
-    let header = |name| response.headers().get(name).map_or(&b""[..], HeaderValue::as_bytes);
+    let headers = response.headers();
+    let header = |name| headers.get(name).map_or(&b""[..], HeaderValue::as_bytes);
     let is_page = header(CONTENT_TYPE).starts_with(b"text/html") && response.status() != StatusCode::PARTIAL_CONTENT;
     match header(CONTENT_ENCODING) {
         b"" if is_page => rewrite_page(&links, response, false).await,
