@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use serde_json::Value;
-use tricorn_authz::{Attributes, Decision};
+use tricorn_authz::{Attributes, Outcome};
 use tricorn_meta::Status;
 
 /// Objects at one revision of the store.
@@ -42,6 +42,9 @@ pub trait ClusterReader: Send + Sync {
         Ok(all.len())
     }
 
-    /// Asks the server's authorizer.
-    fn authorize(&self, request: &Attributes<'_>) -> Decision;
+    /// Asks the server's authorizers, which may call a webhook.
+    async fn authorize(&self, request: &Attributes<'_>) -> Outcome;
+
+    /// Like [`Self::authorize`], but returns `None` instead of calling a webhook.
+    fn try_authorize(&self, request: &Attributes<'_>) -> Option<Outcome>;
 }

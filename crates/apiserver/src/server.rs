@@ -15,6 +15,7 @@ pub use local::LocalService;
 use crate::admission::DynamicAdmission;
 use crate::allocator::{self, AllocatorConfig, ServiceAllocator};
 use crate::apiextensions::{CustomResources, controller};
+use crate::auth::service_account::ServiceAccountTokens;
 use crate::auth::{Authenticator, Authorization, authorization};
 use crate::bootstrap::{self, Bootstrap, BootstrapConfig};
 use crate::discovery::openapi::OpenApi;
@@ -62,8 +63,7 @@ impl Server {
         let egress = Arc::new(Egress::new(storage.clone(), config.kubelet_tls.clone(), stop.clone()));
         let authorization = Arc::new(Authorization::default());
         let authenticator = Arc::new(Authenticator {
-            storage: storage.clone(),
-            verifier: config.service_account_verifier.clone(),
+            service_accounts: ServiceAccountTokens { storage: storage.clone(), verifier: config.service_account_verifier.clone() },
             issuer: config.issuer.clone(),
             fallback: config.token_authenticator.clone(),
             allows_anonymous: config.anonymous,

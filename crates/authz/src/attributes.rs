@@ -29,6 +29,8 @@ pub struct Attributes<'a> {
     pub resource_request: bool,
     /// The request's field selector as sent (`spec.nodeName=n1`); nodes may list pods and nodes only with it.
     pub field_selector: &'a str,
+    /// The request's label selector as sent. Only webhooks look at it.
+    pub label_selector: &'a str,
 }
 
 impl<'a> Attributes<'a> {
@@ -46,6 +48,7 @@ impl<'a> Attributes<'a> {
             path: "",
             resource_request: true,
             field_selector: "",
+            label_selector: "",
         }
     }
 
@@ -107,5 +110,32 @@ impl Decision {
 
     pub(crate) fn no_opinion() -> Self {
         Decision::NoOpinion(Cow::Borrowed(""))
+    }
+}
+
+/// The result of asking a chain of authorizers, some of which can fail.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outcome {
+    /// The decision, which holds even if there is an error.
+    pub decision: Decision,
+    /// Why an authorizer could not evaluate the request.
+    pub error: Option<String>,
+}
+
+impl Outcome {
+    /// Whether the request is allowed.
+    pub fn allowed(&self) -> bool {
+        self.decision.allowed()
+    }
+
+    /// The reason for the decision.
+    pub fn reason(&self) -> &str {
+        self.decision.reason()
+    }
+}
+
+impl From<Decision> for Outcome {
+    fn from(decision: Decision) -> Self {
+        Self { decision, error: None }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 
 use serde_json::Value;
+use tricorn_meta::json::text;
 use tricorn_meta::{Status, UserInfo};
 
 use crate::rbac::RoleRef;
@@ -27,6 +28,20 @@ pub fn bound_role<'a>(kind: &str, object: &'a Value) -> Option<(&'static str, &'
     Some((role.resource(), if role.cluster { "" } else { namespace_and_name(object).0 }, role.name))
 }
 
+/// The permission that exempts `user` from the escalation check when writing `object`: `escalate` on a role, or `bind` on the role that a
+/// binding refers to. Any authorizer can grant it.
+#[must_use]
+pub fn escalation_waiver<'a>(user: &'a UserInfo, kind: &str, object: &'a Value) -> Option<Attributes<'a>> {
+    let (namespace, name) = namespace_and_name(object);
+    let (verb, resource, name) = match kind {
+        "Role" => ("escalate", "roles", name),
+        "ClusterRole" => ("escalate", "clusterroles", name),
+        "RoleBinding" | "ClusterRoleBinding" => ("bind", RoleRef::of(object).resource(), text(object, "roleRef.name")),
+        _ => return None,
+    };
+    Some(Attributes { namespace, name, ..Attributes::resource(user, verb, GROUP, resource) })
+}
+
 /// The permissions that writing a role or binding would grant, and those that the user holds. Comparing them can be slow, so it is a
 /// separate step that does not borrow the authorizer.
 #[derive(Debug)]
@@ -45,7 +60,7 @@ impl Rbac {
     /// Prepares the escalation check for `user` creating (`old` is `None`) or updating a `Role`, `ClusterRole`, `RoleBinding` or
     /// `ClusterRoleBinding`.
     ///
-    /// Returns `None` if no check is needed, for example because the user has `escalate` on the role or `bind` on the referenced role.
+    /// Returns `None` if no check is needed. The caller skips the check for a user who has the permission of [`escalation_waiver`].
     /// `bound` is the current version of the role named by [`bound_role`]. Fails if that role is needed and does not exist.
     pub fn escalation_check<'a>(
         &self,
@@ -64,13 +79,8 @@ impl Rbac {
             _ => return Ok(None),
         };
         let (namespace, name) = namespace_and_name(new);
-        let may = |verb: &str, resource: &str, name: &str| {
-            self.authorize(&Attributes { namespace, name, ..Attributes::resource(user, verb, GROUP, resource) }).allowed()
-        };
         let wanted = match kind.ends_with("Binding").then(|| RoleRef::of(new)) {
-            None if may("escalate", resource, name) => return Ok(None),
             None => vec![rules_of(new)],
-            Some(role) if may("bind", role.resource(), &role.name) => return Ok(None),
             Some(role) => {
                 // Like upstream, the error combines the role's name with the binding's resource.
                 let rules = rules_of(bound.ok_or_else(|| Status::not_found(GROUP, resource, &role.name))?);

@@ -3,7 +3,7 @@
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use tricorn_authz::{Attributes, Authorizer, Decision, Rbac, bound_role};
+use tricorn_authz::{Attributes, Authorizer, Decision, Rbac, bound_role, escalation_waiver};
 use tricorn_meta::{Status, UserInfo};
 
 fn role(namespace: &str, name: &str, rules: Value) -> Value {
@@ -34,6 +34,9 @@ fn check_escalation(
     old: Option<&Value>,
     bound: Option<&Value>,
 ) -> Result<(), Status> {
+    if escalation_waiver(user, kind, new).is_some_and(|waiver| rbac.authorize(&waiver).allowed()) {
+        return Ok(());
+    }
     rbac.escalation_check(user, kind, new, old, bound)?.map_or(Ok(()), |grant| grant.confirm_no_escalation())
 }
 

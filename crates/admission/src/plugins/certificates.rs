@@ -32,12 +32,13 @@ fn signer(object: &Value) -> &str {
 }
 
 /// Whether the user holds `verb` on the signer, or on all signers of its domain.
-fn is_authorized(request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader, verb: &str, signer: &str) -> bool {
-    let allowed = |name: &str| {
-        cluster.authorize(&Attributes { name, api_version: "*", ..Attributes::resource(request.user, verb, GROUP, "signers") }).allowed()
-    };
-    let domain = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));
-    allowed(signer) || domain.is_some_and(|domain| allowed(&domain))
+async fn is_authorized(request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader, verb: &str, signer: &str) -> bool {
+    let signers = Attributes::resource(request.user, verb, GROUP, "signers");
+    if cluster.authorize(&Attributes { name: signer, ..signers }).await.allowed() {
+        return true;
+    }
+    let Some((domain, _)) = signer.split_once('/') else { return false };
+    cluster.authorize(&Attributes { name: &format!("{domain}/*"), ..signers }).await.allowed()
 }
 
 #[async_trait]
@@ -53,7 +54,7 @@ impl Plugin for CertificateApproval {
     async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         // `signerName` is immutable, so use the stored one.
         let signer = signer(request.old_object());
-        if is_authorized(request, cluster, "approve", signer) {
+        if is_authorized(request, cluster, "approve", signer).await {
             return Ok(());
         }
         Err(request.forbidden(format!("user not permitted to approve requests with signerName {signer:?}")))
@@ -78,7 +79,7 @@ impl Plugin for CertificateSigning {
             return Ok(());
         }
         let signer = signer(old);
-        if is_authorized(request, cluster, "sign", signer) {
+        if is_authorized(request, cluster, "sign", signer).await {
             return Ok(());
         }
         Err(request.forbidden(format!("user not permitted to sign requests with signerName {signer:?}")))
@@ -103,7 +104,7 @@ impl Plugin for ClusterTrustBundleAttest {
     async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         let signer = signer(request.new_object());
         // The garbage collector must be able to update finalizers and owner references without permission on any signer.
-        if only_changes_gc_fields(request.new_object(), request.old_object()) || is_authorized(request, cluster, "attest", signer) {
+        if only_changes_gc_fields(request.new_object(), request.old_object()) || is_authorized(request, cluster, "attest", signer).await {
             return Ok(());
         }
         Err(request.forbidden(format!("user not permitted to attest for signerName {signer:?}")))

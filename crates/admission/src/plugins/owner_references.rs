@@ -36,7 +36,7 @@ impl Plugin for OwnerReferencesPermissionEnforcement {
                 api_version: &request.resource.version,
                 ..Attributes::resource(request.user, "delete", &request.resource.group, &request.resource.resource)
             };
-            if !cluster.authorize(&delete).allowed() {
+            if !cluster.authorize(&delete).await.allowed() {
                 return Err(request.forbidden("cannot set an ownerRef on a resource you can't delete: "));
             }
         }
@@ -50,7 +50,7 @@ impl Plugin for OwnerReferencesPermissionEnforcement {
                 subresource: "finalizers",
                 ..Attributes::resource(request.user, "update", group, &plural)
             };
-            if !cluster.authorize(&update).allowed() {
+            if !cluster.authorize(&update).await.allowed() {
                 return Err(request
                     .forbidden("cannot set blockOwnerDeletion if an ownerReference refers to a resource you can't set finalizers on: "));
             }

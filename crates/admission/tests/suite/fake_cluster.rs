@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use serde_json::{Value, json};
 use tricorn_admission::{AdmissionAttributes, Chain, Charges, ClusterReader, ObjectList, Operation};
-use tricorn_authz::{Attributes, Authorizer, Decision};
+use tricorn_authz::{Attributes, Authorizer, Outcome};
 use tricorn_meta::{GroupVersionKind, GroupVersionResource, Status, UserInfo};
 
 type Key = (String, String, String, String);
@@ -79,8 +79,12 @@ impl ClusterReader for FakeCluster {
         Ok(ObjectList { items: objects.keys().filter(of).map(|k| Arc::clone(&objects[k])).collect(), revision: 0 })
     }
 
-    fn authorize(&self, request: &Attributes<'_>) -> Decision {
-        self.authorizer.authorize(request)
+    async fn authorize(&self, request: &Attributes<'_>) -> Outcome {
+        self.authorizer.authorize(request).into()
+    }
+
+    fn try_authorize(&self, request: &Attributes<'_>) -> Option<Outcome> {
+        Some(self.authorizer.authorize(request).into())
     }
 }
 

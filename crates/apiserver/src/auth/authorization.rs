@@ -3,12 +3,13 @@
 use crate::blocking;
 use crate::context::RequestContext;
 use crate::tasks::Tasks;
+use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use tricorn_authz::{Attributes, Authorizer, Decision};
+use tricorn_authz::{Attributes, Authorizer, Decision, Outcome};
 use tricorn_meta::{Reason, Status, StatusDetails};
 use tricorn_registry::{ChangeKind, Freshness, Object, Predicate, Registry, StoredResource, WatchEvent};
 
@@ -45,16 +46,7 @@ impl Authorization {
 
     /// Fails with 503 until roles and bindings are loaded.
     pub(crate) fn require_synced(&self) -> Result<(), Status> {
-        if self.is_synced() {
-            return Ok(());
-        }
-        let why = "this server has not loaded its authorization rules yet; retry, or use another server";
-        Err(Status::custom(
-            503,
-            Reason::ServiceUnavailable,
-            why,
-            Some(StatusDetails { retry_after_seconds: 1, ..StatusDetails::default() }),
-        ))
+        if self.is_synced() { Ok(()) } else { Err(not_synced()) }
     }
 
     /// For tests that feed the authorizer directly.
@@ -63,36 +55,58 @@ impl Authorization {
         self.synced.store(if is_synced { SOURCES.len() } else { 0 }, Ordering::Relaxed);
     }
 
-    /// Asks the authorizer. Before it has synced, a denial may be wrong and becomes a 503: clients retry that, but give up on a 403.
-    pub(crate) fn authorize(&self, attributes: &Attributes<'_>) -> Result<Decision, Status> {
-        // Checked first, since the sync may finish right after the decision.
-        let synced = self.require_synced();
+    /// Asks the authorizers.
+    pub(crate) async fn decide(&self, attributes: &Attributes<'_>) -> Outcome {
         let decision = self.authorizer.read().authorize(attributes);
-        if decision.allowed() { Ok(decision) } else { synced.map(|()| decision) }
+        std::future::ready(decision.into()).await
+    }
+
+    /// Like [`Self::decide`], but returns `None` instead of calling a webhook.
+    pub(crate) fn try_decide(&self, attributes: &Attributes<'_>) -> Option<Outcome> {
+        Some(self.authorizer.read().authorize(attributes).into())
+    }
+
+    /// Like [`Self::decide`]. Before the sync, a denial may be wrong and becomes a 503: clients retry that, but give up on a 403.
+    pub(crate) async fn authorize(&self, attributes: &Attributes<'_>) -> Result<Outcome, Status> {
+        // Checked first, since the sync may finish right after the decision.
+        let was_synced = self.is_synced();
+        let outcome = self.decide(attributes).await;
+        if outcome.allowed() || was_synced { Ok(outcome) } else { Err(not_synced()) }
     }
 
     /// Authorizes a request and records the decision in its audit event.
-    pub(crate) fn authorize_request(&self, context: &RequestContext) -> Result<(), Status> {
+    pub(crate) async fn authorize_request(&self, context: &RequestContext) -> Result<(), Status> {
         let attributes = attributes(context);
-        let decision = self.authorize(&attributes)?;
+        let outcome = self.authorize(&attributes).await?;
+        if let Some(error) = outcome.error.as_ref().filter(|_| !outcome.allowed()) {
+            context.with_audit(|record| record.annotate("authorization.k8s.io/reason", "internal error"));
+            return Err(Status::internal(error));
+        }
         context.with_audit(|record| {
-            record.annotate("authorization.k8s.io/decision", if decision.allowed() { "allow" } else { "forbid" });
-            record.annotate("authorization.k8s.io/reason", decision.reason());
+            record.annotate("authorization.k8s.io/decision", if outcome.allowed() { "allow" } else { "forbid" });
+            record.annotate("authorization.k8s.io/reason", outcome.reason());
         });
-        require_allowed(&attributes, decision)
+        require_allowed(&attributes, &outcome)
     }
 
     /// Also requires the `create` verb: for an update or apply that creates its object, and for exec, attach and port-forward over GET.
-    pub(crate) fn authorize_create(&self, context: &RequestContext) -> Result<(), Status> {
-        let attributes = Attributes { verb: "create", ..attributes(context) };
-        require_allowed(&attributes, self.authorize(&attributes)?)
+    pub(crate) fn authorize_create<'a>(&'a self, context: &'a RequestContext) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            let attributes = Attributes { verb: "create", ..attributes(context) };
+            require_allowed(&attributes, &self.authorize(&attributes).await?)
+        })
     }
 }
 
-fn require_allowed(attributes: &Attributes<'_>, decision: Decision) -> Result<(), Status> {
-    match decision {
+fn not_synced() -> Status {
+    let why = "this server has not loaded its authorization rules yet; retry, or use another server";
+    Status::custom(503, Reason::ServiceUnavailable, why, Some(StatusDetails { retry_after_seconds: 1, ..StatusDetails::default() }))
+}
+
+fn require_allowed(attributes: &Attributes<'_>, outcome: &Outcome) -> Result<(), Status> {
+    match &outcome.decision {
         Decision::Allow(_) => Ok(()),
-        Decision::Deny(reason) | Decision::NoOpinion(reason) => Err(attributes.forbidden(&reason)),
+        Decision::Deny(reason) | Decision::NoOpinion(reason) => Err(attributes.forbidden(reason)),
     }
 }
 

@@ -13,29 +13,31 @@ const GROUP: &str = "impersonate-group";
 const EXTRA_PREFIX: &str = "impersonate-extra-";
 
 /// Returns the user to impersonate after authorizing each of its attributes, or `None` if the request does not impersonate.
-pub(crate) fn impersonated(authorization: &Authorization, context: &RequestContext) -> Result<Option<Arc<UserInfo>>, Status> {
+pub(crate) async fn impersonated(authorization: &Authorization, context: &RequestContext) -> Result<Option<Arc<UserInfo>>, Status> {
     let Some(requested) = requested(&context.headers)? else { return Ok(None) };
-    let allowed = |group: &str, resource: &str, namespace: &str, subresource: &str, name: &str| {
-        let attributes = Attributes { namespace, subresource, name, ..Attributes::resource(&context.user, "impersonate", group, resource) };
-        let decision = authorization.authorize(&attributes)?;
-        if decision.allowed() { Ok(()) } else { Err(attributes.forbidden(decision.reason())) }
-    };
-    match split_service_account_name(&requested.name) {
-        Some((namespace, name)) => allowed("", "serviceaccounts", namespace, "", name)?,
-        None => allowed("", "users", "", "", &requested.name)?,
-    }
-    for group in &requested.groups {
-        allowed("", "groups", "", "", group)?;
-    }
-    if !requested.uid.is_empty() {
-        allowed("authentication.k8s.io", "uids", "", "", &requested.uid)?;
-    }
-    for (key, values) in &requested.extra {
-        for value in values {
-            allowed("authentication.k8s.io", "userextras", "", key, value)?;
+    for permission in required_permissions(&context.user, &requested) {
+        let outcome = Box::pin(authorization.authorize(&permission)).await?;
+        if !outcome.allowed() {
+            return Err(permission.forbidden(outcome.reason()));
         }
     }
     Ok(Some(Arc::new(with_implied_groups(requested))))
+}
+
+/// The permissions that `user` needs to act as `requested`.
+fn required_permissions<'a>(user: &'a UserInfo, requested: &'a UserInfo) -> Vec<Attributes<'a>> {
+    let core = |resource, name| Attributes { name, api_version: "", ..Attributes::resource(user, "impersonate", "", resource) };
+    let other = |resource, name| Attributes { api_group: "authentication.k8s.io", api_version: "v1", ..core(resource, name) };
+    let mut all = vec![match split_service_account_name(&requested.name) {
+        Some((namespace, name)) => Attributes { namespace, ..core("serviceaccounts", name) },
+        None => core("users", &requested.name),
+    }];
+    all.extend(requested.groups.iter().map(|group| core("groups", group)));
+    all.extend((!requested.uid.is_empty()).then(|| other("uids", &requested.uid)));
+    for (key, values) in &requested.extra {
+        all.extend(values.iter().map(|value| Attributes { subresource: key, ..other("userextras", value) }));
+    }
+    all
 }
 
 fn requested(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {

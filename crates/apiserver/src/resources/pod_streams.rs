@@ -165,7 +165,7 @@ pub(super) async fn stream(
 ) -> HandlerResult {
     // A WebSocket handshake is a GET, but permission to read must not allow running commands.
     if context.info.verb == "get" {
-        pipeline.authorization.authorize_create(context)?;
+        pipeline.authorization.authorize_create(context).await?;
     }
     let action = context.info.subresource.as_str();
     let target = Target::new(handler, context);

@@ -42,8 +42,8 @@ pub(super) async fn serve(
         access::check(&handler.kind, &info.namespace, &review)?;
     }
     let status = match info.resource.as_str() {
-        "subjectaccessreviews" | "localsubjectaccessreviews" => access::subject(authorization, &review["spec"])?,
-        "selfsubjectaccessreviews" => access::decide(authorization, &context.user, &review["spec"])?,
+        "subjectaccessreviews" | "localsubjectaccessreviews" => access::subject(authorization, &review["spec"]).await?,
+        "selfsubjectaccessreviews" => access::decide(authorization, &context.user, &review["spec"]).await?,
         "selfsubjectrulesreviews" => access::rules(authorization, context, &review["spec"])?,
         "tokenreviews" => identity::token(authenticator, &review["spec"]).await?,
         _ => {

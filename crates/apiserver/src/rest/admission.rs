@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use serde_json::Value;
 use std::sync::Arc;
 use tricorn_admission::{AdmissionAttributes, Chain, ClusterReader, ObjectList, ObjectVisitor, Operation};
-use tricorn_authz::{Attributes, Decision};
+use tricorn_authz::{Attributes, Outcome};
 use tricorn_meta::{FieldError, Status};
 use tricorn_registry::{ExtraOps, Freshness, ListOutcome, ListQuery, Object};
 use tricorn_schema::kinds::{ADMIN_ACCESS_LABEL, admin_access_error};
@@ -112,6 +112,11 @@ impl Admission {
         if target.handler.group != "rbac.authorization.k8s.io" || !target.subresource.is_empty() || trusted {
             return Ok(());
         }
+        if let Some(waiver) = tricorn_authz::escalation_waiver(&context.user, &target.handler.kind, new)
+            && self.authorize(&waiver).await.allowed()
+        {
+            return Ok(());
+        }
         // Read the role from the store. A binding often follows its role sooner than the authorizer's watch delivers the role.
         let bound = match tricorn_authz::bound_role(&target.handler.kind, new) {
             Some((resource, namespace, name)) => self.get_fresh(&target.handler.group, resource, namespace, &name).await?,
@@ -177,8 +182,12 @@ impl ClusterReader for Admission {
         Ok(objects.len())
     }
 
-    fn authorize(&self, request: &Attributes<'_>) -> Decision {
-        self.authorization.authorizer.read().authorize(request)
+    async fn authorize(&self, request: &Attributes<'_>) -> Outcome {
+        self.authorization.decide(request).await
+    }
+
+    fn try_authorize(&self, request: &Attributes<'_>) -> Option<Outcome> {
+        self.authorization.try_decide(request)
     }
 }
 

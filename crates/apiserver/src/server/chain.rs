@@ -186,7 +186,7 @@ async fn audit_and_impersonate(server: &Server, context: &mut RequestContext) ->
     if let Some(record) = &context.audit {
         Box::pin(record.received()).await?;
     }
-    if let Some(user) = impersonation::impersonated(&server.authorization, context)? {
+    if let Some(user) = impersonation::impersonated(&server.authorization, context).await? {
         context.with_audit(|record| record.impersonates(&user));
         context.user = user;
     }
@@ -232,7 +232,7 @@ async fn with_authorization(
         let info = &context.info;
         let is_health_probe = !info.is_resource && health::is_health_path(&info.path) && !info.is_mutating();
         if !is_health_probe {
-            server.authorization.authorize_request(context).map_err(Status::truncated)?;
+            server.authorization.authorize_request(context).await.map_err(Status::truncated)?;
         }
         router::dispatch(&server, context, request).boxed()
     };

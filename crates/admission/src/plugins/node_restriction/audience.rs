@@ -49,7 +49,7 @@ pub(super) async fn check(request: &AdmissionAttributes<'_>, cluster: &dyn Clust
                 api_version: "v1",
                 ..Attributes::resource(request.user, REQUEST_AUDIENCE_VERB, "", audience)
             };
-            if cluster.authorize(&attributes).allowed() {
+            if cluster.authorize(&attributes).await.allowed() {
                 return Ok(());
             }
             format!("{} is not authorized to request tokens for audience {audience:?}", request.user.name)

@@ -4,7 +4,7 @@ use crate::auth::Authorization;
 use crate::context::RequestContext;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashSet};
-use tricorn_authz::{Attributes, Decision};
+use tricorn_authz::{Attributes, Decision, Outcome};
 use tricorn_meta::json::get;
 use tricorn_meta::{FieldError, FieldPath, Status, UserInfo};
 
@@ -58,17 +58,17 @@ pub(super) fn check(kind: &str, namespace: &str, review: &Value) -> Result<(), S
 }
 
 /// Evaluates a SubjectAccessReview or LocalSubjectAccessReview.
-pub(super) fn subject(authorization: &Authorization, spec: &Value) -> Result<Value, Status> {
+pub(super) async fn subject(authorization: &Authorization, spec: &Value) -> Result<Value, Status> {
     let extra: BTreeMap<String, Vec<String>> =
         spec["extra"].as_object().into_iter().flatten().map(|(key, values)| (key.to_lowercase(), strings(values))).collect();
     let (mut groups, mut seen) = (strings(&spec["groups"]), HashSet::new());
     groups.retain(|group| seen.insert(group.clone()));
     let user = UserInfo { name: text(spec, "user").to_owned(), uid: text(spec, "uid").to_owned(), groups, extra };
-    decide(authorization, &user, spec)
+    decide(authorization, &user, spec).await
 }
 
 /// Authorizes the attributes in a review's spec for `user`, and returns the review's status.
-pub(super) fn decide(authorization: &Authorization, user: &UserInfo, spec: &Value) -> Result<Value, Status> {
+pub(super) async fn decide(authorization: &Authorization, user: &UserInfo, spec: &Value) -> Result<Value, Status> {
     let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
     let attributes = if resource.is_object() {
         Attributes {
@@ -81,13 +81,16 @@ pub(super) fn decide(authorization: &Authorization, user: &UserInfo, spec: &Valu
     } else {
         Attributes::path(user, text(path, "verb"), text(path, "path"))
     };
-    let decision = authorization.authorize(&attributes)?;
+    let Outcome { decision, error } = authorization.authorize(&attributes).await?;
     let mut status = json!({"allowed": decision.allowed()});
     if matches!(decision, Decision::Deny(_)) {
         status["denied"] = json!(true);
     }
     if !decision.reason().is_empty() {
         status["reason"] = json!(decision.reason());
+    }
+    if let Some(error) = error {
+        status["evaluationError"] = json!(error);
     }
     Ok(status)
 }

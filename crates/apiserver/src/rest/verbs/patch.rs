@@ -203,7 +203,7 @@ async fn serve_apply(
         }
         // An update can take the name from the URL, but a create needs it in the object.
         named.clone()?;
-        pipeline.authorization.authorize_create(context)?;
+        pipeline.authorization.authorize_create(context).await?;
         let value = handler.served_to_internal(pipeline.applied(target, None, applied, parameters).await?);
         match pipeline.create_object(write, object_meta::unversioned(value)).await {
             Err(err) if err.is_already_exists() => {}

@@ -36,7 +36,7 @@ pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, ha
             if !handler.allows_create_on_update() || !target.subresource.is_empty() {
                 return Err(err);
             }
-            pipeline.authorization.authorize_create(context)?;
+            pipeline.authorization.authorize_create(context).await?;
             match pipeline.create_object(write, object_meta::unversioned(value.clone())).await {
                 // Another request created it meanwhile.
                 Err(err) if err.is_already_exists() => {
