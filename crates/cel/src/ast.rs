@@ -1,6 +1,5 @@
 //! The syntax tree, after macros are expanded. The checker fills in types and overloads.
 
-pub(crate) use crate::Issue;
 use crate::{Overload, Type, Value};
 
 /// The variable in which a comprehension builds its result. Source text cannot name it.

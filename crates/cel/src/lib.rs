@@ -4,7 +4,6 @@
 //! evaluated with the [`Value`]s of an [`Activation`]. Results, error texts and costs are those of cel-go as Kubernetes configures it.
 //!
 //! This crate is pure. It must not depend on sockets, files, a clock or the schemas of kinds.
-#![allow(dead_code, unused_imports)]
 
 mod ast;
 mod check;
@@ -31,7 +30,6 @@ pub use self::error::{CompileError, Error};
 pub use self::escape::{escape, unescape};
 pub use self::estimate::Estimate;
 pub(crate) use self::estimate::{CallEstimate, CallSite, Operand};
-pub(crate) use self::meter::spend as charge_work;
 pub(crate) use self::overload::{EstimateFn, Overload, Run, Specialized};
 pub use self::program::{Activation, Evaluation, LazyField, Program};
 pub use self::schema::Schema;

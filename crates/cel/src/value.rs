@@ -19,7 +19,6 @@ pub use self::list::List;
 pub use self::map::Map;
 pub use self::object::Object;
 pub(crate) use self::object::{JSON_PATCH, OBJECT};
-pub(crate) use self::text::format_double;
 use crate::{Error, Timestamp, Type};
 
 /// A value of CEL. It is cheap to clone.

@@ -10,7 +10,7 @@ use crate::time::{NANOS_PER_SECOND, duration_in};
 const MAX_DISPLAYED_BYTES: usize = 16_384;
 
 /// Formats a double like Go's `%g`: `0.5`, `1e+06`, `+Inf`.
-pub(crate) fn format_double(number: f64) -> String {
+fn format_double(number: f64) -> String {
     if number.is_infinite() {
         return if number > 0.0 { "+Inf" } else { "-Inf" }.to_owned();
     }
