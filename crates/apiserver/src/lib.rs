@@ -49,9 +49,9 @@ mod testing;
 mod version;
 
 pub use audit::{Audit, AuditLog, AuditMode, AuditWebhook, RotatedFile, Rotation};
-pub use auth::TokenAuthenticator;
+pub use auth::{CSR_NODE_EXTRA, TokenAuthenticator};
 pub use codec::decode::read_object;
 pub use filters::cors::AllowedOrigin;
 pub use handlers::RuntimeConfig;
-pub use server::{ApiServer, ApiServerConfig, FrontProxy, Listening, LocalService};
+pub use server::{ApiServer, ApiServerConfig, FrontProxy, Listening, LocalService, TokenOptions};
 pub use version::KUBERNETES_VERSION;

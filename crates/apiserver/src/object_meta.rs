@@ -17,6 +17,11 @@ pub(crate) fn now() -> Timestamp {
     Timestamp::from_millis(i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX))
 }
 
+/// The date in UTC, such as `2006-01-02`.
+pub(crate) fn date(time: Timestamp) -> String {
+    time.rfc3339().chars().take_while(|letter| *letter != 'T').collect()
+}
+
 /// `base` with a random suffix.
 pub(crate) fn generated_name(base: &str) -> String {
     let keep = base.len().min(MAX_NAME_BYTES - SUFFIX_BYTES);

@@ -8,13 +8,14 @@ mod listener;
 mod local;
 mod router;
 
-pub use config::{ApiServerConfig, FrontProxy};
+pub use config::{ApiServerConfig, FrontProxy, TokenOptions};
 pub use listener::Listening;
 pub use local::LocalService;
 
 use crate::admission::DynamicAdmission;
 use crate::allocator::{self, AllocatorConfig, ServiceAllocator};
 use crate::apiextensions::{CustomResources, controller};
+use crate::auth::bootstrap_token::BootstrapTokens;
 use crate::auth::service_account::ServiceAccountTokens;
 use crate::auth::{Authenticator, Authorization, authorization};
 use crate::bootstrap::{self, Bootstrap, BootstrapConfig};
@@ -62,10 +63,11 @@ impl Server {
         let storage = Arc::new(Storage::new(registry.clone(), &config.runtime_config));
         let egress = Arc::new(Egress::new(storage.clone(), config.kubelet_tls.clone(), stop.clone()));
         let authorization = Arc::new(Authorization::default());
+        let bootstrap_tokens = config.tokens.bootstrap_tokens.then(|| Arc::new(BootstrapTokens(storage.clone())) as _);
         let authenticator = Arc::new(Authenticator {
-            service_accounts: ServiceAccountTokens { storage: storage.clone(), verifier: config.service_account_verifier.clone() },
+            service_accounts: ServiceAccountTokens::new(storage.clone(), config.service_account_verifier.clone(), config.issuer.clone()),
             issuer: config.issuer.clone(),
-            fallback: config.token_authenticator.clone(),
+            fallbacks: config.token_authenticator.clone().into_iter().chain(bootstrap_tokens).collect(),
             allows_anonymous: config.anonymous,
         });
         let ApiServerConfig { service_network, service_prefix_bits, cluster_dns, reserve_cluster_dns, .. } = config;
@@ -87,7 +89,12 @@ impl Server {
             watches: Arc::new(Watches::new(registry, stop.clone())),
             egress: egress.clone(),
             authenticator: authenticator.clone(),
-            token_issuer: TokenIssuer { name: config.issuer.clone(), key: config.service_account_key.clone() },
+            token_issuer: TokenIssuer {
+                name: config.issuer.clone(),
+                key: config.service_account_key.clone(),
+                max_expiration: config.tokens.max_expiration,
+                extend_expiration: config.tokens.extend_expiration,
+            },
         };
         Arc::new(Self {
             custom_resources: Arc::new(CustomResources::new(pipeline.clone())),
@@ -150,6 +157,7 @@ impl Server {
     pub(crate) fn render_metrics(&self) -> Result<String, Status> {
         let mut all = prometheus_client::registry::Registry::default();
         self.metrics.register(&mut all);
+        self.authenticator.service_accounts.register_metrics(&mut all);
         self.pipeline.admission.dynamic.register_metrics(&mut all);
         self.limits.flow.iter().for_each(|flow| flow.register(&mut all));
         self.config.audit.iter().for_each(|audit| audit.register(&mut all));

@@ -1,6 +1,6 @@
 //! Authentication by client certificate, service account token or another bearer token, and anonymous access.
 
-use super::service_account::ServiceAccountTokens;
+use super::service_account::{Remarks, ServiceAccountTokens};
 use crate::http::websocket;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
@@ -10,6 +10,8 @@ use tricorn_meta::{Status, UserInfo};
 
 const AUTHENTICATED: &str = "system:authenticated";
 const BAD_TOKEN: &str = "invalid bearer token";
+/// A key in the `extra` of a node whose certificate is from a CertificateSigningRequest, and not from joining with a join token.
+pub const CSR_NODE_EXTRA: &str = "tricorn.dev/certificate-from-csr";
 
 /// Authenticates bearer tokens that are not service account tokens.
 #[async_trait::async_trait]
@@ -49,6 +51,9 @@ pub(crate) fn certificate_user(der: &[u8]) -> Result<ClientCertificate, Status> 
     // Lets the audit log tell a user's certificates apart.
     let id = format!("X509SHA256={}", tricorn_pki::sha256_hex(der));
     user.extra.insert("authentication.kubernetes.io/credential-id".to_owned(), vec![id]);
+    if user.in_group("system:nodes") && tricorn_pki::was_requested(der) {
+        user.extra.insert(CSR_NODE_EXTRA.to_owned(), vec!["true".to_owned()]);
+    }
     Ok(ClientCertificate { user: Arc::new(user), until })
 }
 
@@ -57,8 +62,8 @@ pub(crate) struct Authenticator {
     pub service_accounts: ServiceAccountTokens,
     /// The issuer of service account tokens, and this API's audience.
     pub issuer: String,
-    /// Tried for tokens that are not service account tokens.
-    pub fallback: Option<Arc<dyn TokenAuthenticator>>,
+    /// Tried in order for tokens that are not service account tokens.
+    pub fallbacks: Vec<Arc<dyn TokenAuthenticator>>,
     pub allows_anonymous: bool,
 }
 
@@ -68,6 +73,7 @@ impl Authenticator {
         &self,
         certificate: Option<ClientCertificate>,
         headers: &mut HeaderMap,
+        remarks: &mut Remarks,
     ) -> Result<Arc<UserInfo>, Status> {
         let protocol_token = websocket::take_token(headers);
         if let Some(certified) = certificate {
@@ -75,7 +81,7 @@ impl Authenticator {
         }
         let protocol_token = protocol_token?;
         if let Some(token) = bearer(headers).or(protocol_token.as_deref()) {
-            return match self.authenticate_token(token, std::slice::from_ref(&self.issuer)).await {
+            return match self.token_user(token, std::slice::from_ref(&self.issuer), remarks).await {
                 Ok((user, _)) => Ok(Arc::new(user)),
                 // The reason would tell an unauthenticated client which objects exist.
                 Err(err) if err.code() == 401 => {
@@ -93,14 +99,17 @@ impl Authenticator {
 
     /// Returns the token's user and those of `audiences` that it is valid for. An error gives the reason, as a TokenReview does.
     pub(crate) async fn authenticate_token(&self, token: &str, audiences: &[String]) -> Result<(UserInfo, Vec<String>), Status> {
-        if let Some(found) = self.service_accounts.authenticate(token, audiences).await.map_err(rejected)? {
+        self.token_user(token, audiences, &mut Remarks::default()).await
+    }
+
+    async fn token_user(&self, token: &str, audiences: &[String], remarks: &mut Remarks) -> Result<(UserInfo, Vec<String>), Status> {
+        if let Some(found) = self.service_accounts.authenticate(token, audiences, remarks).await.map_err(rejected)? {
             return Ok(found);
         }
         // Other tokens are valid only for this API's audience. A third party that reviews one must not accept it.
-        if audiences.contains(&self.issuer)
-            && let Some(fallback) = &self.fallback
-            && let Some(mut user) = fallback.authenticate(token).await?
-        {
+        let fallbacks = if audiences.contains(&self.issuer) { self.fallbacks.as_slice() } else { &[] };
+        for fallback in fallbacks {
+            let Some(mut user) = fallback.authenticate(token).await? else { continue };
             if !user.in_group(AUTHENTICATED) {
                 user.groups.push(AUTHENTICATED.to_owned());
             }

@@ -1,138 +1,111 @@
-//! Authentication by service account token.
+//! Authentication by service account token: bound ones from the TokenRequest API, and legacy ones from Secrets.
 
+mod bound;
+mod legacy;
+#[cfg(test)]
+mod tests;
+
+use crate::audit::Record;
+use crate::context::RequestContext;
 use crate::object_meta;
 use crate::storage::Storage;
-use std::fmt::Display;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
 use std::sync::Arc;
-use tricorn_meta::{Status, Timestamp, UserInfo};
-use tricorn_pki::{Claims, TokenError, Verifier};
-use tricorn_registry::{Freshness, Object};
+use tokio::sync::Semaphore;
+use tricorn_meta::{Status, UserInfo};
+use tricorn_pki::{TokenError, Verifier};
 
-/// A token stays valid this long after the deletion timestamp of an object that it is bound to, if a finalizer keeps that object.
-const DELETION_GRACE_SECONDS: i64 = 60;
+/// What authentication has to say about a token. It is collected before the request has a context.
+#[derive(Debug, Default)]
+pub(crate) struct Remarks {
+    audit_annotations: Vec<(&'static str, String)>,
+    warning: Option<&'static str>,
+}
+
+impl Remarks {
+    pub(crate) fn annotate(&self, record: &Record) {
+        self.audit_annotations.iter().for_each(|(key, value)| record.annotate(*key, value));
+    }
+
+    pub(crate) fn warn(&self, context: &RequestContext) {
+        self.warning.into_iter().for_each(|warning| context.warn(warning));
+    }
+}
+
+/// Counts the uses of tokens.
+#[derive(Default)]
+struct Uses {
+    /// Extended tokens before and after their `warnafter`.
+    valid: Counter,
+    stale: Counter,
+    legacy: Counter,
+    manual: Counter,
+    generated: Counter,
+    invalidated: Counter,
+}
 
 /// Authenticates the tokens that this cluster has signed.
 pub(crate) struct ServiceAccountTokens {
     /// For checking that the objects which a token is bound to still exist.
-    pub storage: Arc<Storage>,
-    pub verifier: Verifier,
+    storage: Arc<Storage>,
+    verifier: Verifier,
+    /// This API's audience, the only one for which legacy tokens are valid.
+    audience: String,
+    uses: Uses,
+    /// One permit for each request that is writing a legacy token's last use.
+    label_writes: Semaphore,
 }
 
 impl ServiceAccountTokens {
+    pub(crate) fn new(storage: Arc<Storage>, verifier: Verifier, audience: String) -> Self {
+        Self { storage, verifier, audience, uses: Uses::default(), label_writes: Semaphore::new(legacy::MAX_LABEL_WRITES) }
+    }
+
     /// Returns the token's user and those of `audiences` that it is valid for, or `None` for a token of another issuer. The error for an
     /// invalid token is a 401 with the reason alone.
-    pub(crate) async fn authenticate(&self, token: &str, audiences: &[String]) -> Result<Option<(UserInfo, Vec<String>)>, Status> {
-        match self.verifier.verify(token, object_meta::now().seconds(), audiences) {
+    pub(crate) async fn authenticate(
+        &self,
+        token: &str,
+        audiences: &[String],
+        remarks: &mut Remarks,
+    ) -> Result<Option<(UserInfo, Vec<String>)>, Status> {
+        let now = object_meta::now().seconds();
+        let error = match self.verifier.verify(token, now, audiences) {
             Ok(claims) => {
-                let user = service_account(&self.storage, &claims).await?;
-                Ok(Some((user, claims.aud.into_iter().filter(|audience| audiences.contains(audience)).collect())))
+                let user = self.bound_user(&claims, now, remarks).await?;
+                return Ok(Some((user, claims.aud.into_iter().filter(|audience| audiences.contains(audience)).collect())));
             }
-            Err(TokenError::NotOurs) => Ok(None),
-            Err(error) => Err(invalid_token(error)),
+            Err(TokenError::NotOurs) => match self.verifier.verify_legacy(token) {
+                Ok(claims) if audiences.contains(&self.audience) => {
+                    let user = Box::pin(self.legacy_user(token, &claims, remarks)).await?;
+                    return Ok(Some((user, vec![self.audience.clone()])));
+                }
+                Ok(_) => TokenError::Audience { found: vec![self.audience.clone()], expected: audiences.to_vec() },
+                Err(TokenError::NotOurs) => return Ok(None),
+                Err(error) => error,
+            },
+            Err(error) => error,
+        };
+        Err(Status::unauthorized(error.to_string()))
+    }
+
+    pub(crate) fn register_metrics(&self, all: &mut Registry) {
+        let Uses { valid, stale, legacy, manual, generated, invalidated } = &self.uses;
+        for (name, help, counter) in [
+            ("valid_tokens", "Uses of extended tokens within their requested lifetime", valid),
+            ("stale_tokens", "Uses of extended tokens after their requested lifetime", stale),
+            ("legacy_tokens", "Uses of tokens from Secrets", legacy),
+            ("legacy_manual_token_uses", "Uses of tokens from Secrets that their service account does not list", manual),
+            ("legacy_auto_token_uses", "Uses of tokens from Secrets that their service account lists", generated),
+            ("invalid_legacy_auto_token_uses", "Attempts to use tokens from Secrets that are marked invalid", invalidated),
+        ] {
+            all.register(format!("serviceaccount_{name}"), help, counter.clone());
         }
     }
 }
 
-/// The error for an invalid service account token.
-fn invalid_token(why: impl Display) -> Status {
-    Status::unauthorized(why.to_string())
-}
-
-/// Returns the user for verified claims, provided that the objects which the token is bound to still exist.
-async fn service_account(storage: &Storage, claims: &Claims) -> Result<UserInfo, Status> {
-    let bound = &claims.kubernetes;
-    check_bound_object(storage, "serviceaccounts", &bound.namespace, &bound.serviceaccount.name, &bound.serviceaccount.uid).await?;
-    let mut user = UserInfo::service_account(&bound.namespace, &bound.serviceaccount.name);
-    user.uid.clone_from(&bound.serviceaccount.uid);
-    let mut extra = |name: &str, value: &str| {
-        if !value.is_empty() {
-            user.extra.insert(format!("authentication.kubernetes.io/{name}"), vec![value.to_owned()]);
-        }
-    };
-    if !claims.jti.is_empty() {
-        extra("credential-id", &format!("JTI={}", claims.jti));
-    }
-    if let Some(pod) = &bound.pod {
-        check_bound_object(storage, "pods", &bound.namespace, &pod.name, &pod.uid).await?;
-        extra("pod-name", &pod.name);
-        extra("pod-uid", &pod.uid);
-    }
-    if let Some(secret) = &bound.secret {
-        check_bound_object(storage, "secrets", &bound.namespace, &secret.name, &secret.uid).await?;
-    }
-    if let Some(node) = &bound.node {
-        // In a pod's token the node is only informational.
-        if bound.pod.is_none() {
-            check_bound_object(storage, "nodes", "", &node.name, &node.uid).await?;
-        }
-        extra("node-name", &node.name);
-        extra("node-uid", &node.uid);
-    }
-    Ok(user)
-}
-
-/// Checks that an object exists with this UID. A miss in the cache is confirmed with a consistent read.
-async fn check_bound_object(storage: &Storage, resource: &str, namespace: &str, name: &str, uid: &str) -> Result<(), Status> {
-    let handler = storage.core(resource)?;
-    let is_account = resource == "serviceaccounts";
-    for version in [Freshness::Any, Freshness::Latest] {
-        match storage.registry.get(&handler.stored, namespace, name, version).await {
-            Ok(object) if object.uid() == uid && !is_overdue(&object) => return Ok(()),
-            Ok(_) => {}
-            Err(err) if err.is_not_found() && is_account && matches!(version, Freshness::Latest) => {
-                return Err(invalid_token(err.message()));
-            }
-            Err(err) if err.is_not_found() => {}
-            Err(err) => return Err(err),
-        }
-    }
-    Err(invalid_token("service account token has been invalidated"))
-}
-
-/// Whether the object's deletion timestamp is more than [`DELETION_GRACE_SECONDS`] in the past.
-fn is_overdue(object: &Object) -> bool {
-    // This runs for every request and few objects are terminating, so avoid parsing the others.
-    if !String::from_utf8_lossy(object.body()).contains("deletionTimestamp") {
-        return false;
-    }
-    let end = Timestamp::parse(object_meta::text(&object.excerpt(object_meta::DELETION_FIELDS), "deletionTimestamp"));
-    end.is_some_and(|end| object_meta::now().seconds_since(end) > DELETION_GRACE_SECONDS)
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-    use crate::testing::{TestApi, within};
-    use serde_json::json;
-
-    #[tokio::test]
-    async fn a_token_is_invalidated_when_its_node_is_deleted() {
-        let api = TestApi::start().await;
-        api.create("/api/v1/nodes", &json!({"metadata": {"name": "n"}})).await;
-        let accounts = "/api/v1/namespaces/default/serviceaccounts";
-        api.create(accounts, &json!({"metadata": {"name": "robot"}})).await;
-        let request = json!({"spec": {"boundObjectRef": {"kind": "Node", "apiVersion": "v1", "name": "n"}}});
-        let response = api.create(&format!("{accounts}/robot/token"), &request).await;
-        let (token, audiences) = (response["status"]["token"].as_str().unwrap(), [api.server.config.issuer.clone()]);
-        assert!(api.server.authenticator.authenticate_token(token, &audiences).await.is_ok());
-        assert_eq!(api.delete("/api/v1/nodes/n").await.0, 200);
-        // The cache may lag for a moment.
-        within(async {
-            while api.server.authenticator.authenticate_token(token, &audiences).await.is_ok() {
-                tokio::task::yield_now().await;
-            }
-        })
-        .await;
-        api.stop().await;
-    }
-
-    #[test]
-    fn objects_are_overdue_a_minute_after_their_deletion_timestamp() {
-        let ended = |seconds: i64| json!({"deletionTimestamp": object_meta::now().plus_seconds(-seconds).rfc3339()});
-        for (metadata, expected) in [(json!({"name": "a"}), false), (ended(-30), false), (ended(30), false), (ended(90), true)] {
-            let object = Object::unstored(json!({"metadata": metadata})).unwrap();
-            assert_eq!(is_overdue(&object), expected, "{metadata}");
-        }
-    }
+/// The reason for refusing a token whose service account does not exist.
+fn no_account(name: &str) -> String {
+    Status::not_found("", "serviceaccounts", name).message().to_owned()
 }

@@ -2,6 +2,7 @@
 
 use super::{Bootstrap, api_services};
 use crate::flowcontrol::defaults;
+use crate::object_meta;
 use serde_json::{Value, json};
 
 const NAMESPACES: [&str; 4] = ["kube-system", "default", "kube-public", "kube-node-lease"];
@@ -29,6 +30,11 @@ pub(super) fn all(bootstrap: &Bootstrap) -> Vec<Value> {
     all.extend(defaults::all());
     all.extend(api_services::all(&bootstrap.storage.handlers.load()));
     all.push(service(bootstrap));
+    // Tells the cleaner of legacy tokens since when a token without a label of its last use has been unused.
+    all.push(json!({
+        "apiVersion": "v1", "kind": "ConfigMap", "data": {"since": object_meta::date(object_meta::now())},
+        "metadata": {"namespace": "kube-system", "name": "kube-apiserver-legacy-service-account-token-tracking"},
+    }));
     all
 }
 

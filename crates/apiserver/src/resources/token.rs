@@ -12,6 +12,7 @@ use crate::storage::Storage;
 use http::StatusCode;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::time::Duration;
 use tricorn_admission::Operation;
 use tricorn_meta::{FieldError, FieldPath, GroupVersionKind, Status, Timestamp};
 use tricorn_pki::{Claims, KubernetesClaims, Reference, ServiceAccountKey};
@@ -19,12 +20,18 @@ use tricorn_pki::{Claims, KubernetesClaims, Reference, ServiceAccountKey};
 const DEFAULT_SECONDS: i64 = 3600;
 const MIN_SECONDS: i64 = 600;
 const MAX_SECONDS: i64 = 1 << 32;
+/// The lifetime that the ServiceAccount admission plugin asks for. The odd number tells its tokens from those that users configure.
+const INJECTED_SECONDS: i64 = 3607;
+const EXTENDED_SECONDS: i64 = 365 * 24 * 3600;
 
 /// Signs service account tokens.
 pub(crate) struct TokenIssuer {
     /// The `iss` claim, and the default audience.
     pub name: String,
     pub key: Arc<ServiceAccountKey>,
+    /// As in `TokenOptions`.
+    pub max_expiration: Option<Duration>,
+    pub extend_expiration: bool,
 }
 
 pub(super) async fn serve(
@@ -44,7 +51,7 @@ pub(super) async fn serve(
         return Err(Status::invalid("authentication.k8s.io", "TokenRequest", target.name, vec![error]));
     }
     let account = pipeline.storage.registry.read(&handler.stored, target.namespace, target.name).await?;
-    let seconds = review["spec"]["expirationSeconds"].as_i64().unwrap_or(DEFAULT_SECONDS);
+    let mut seconds = review["spec"]["expirationSeconds"].as_i64().unwrap_or(DEFAULT_SECONDS);
     check(target, seconds)?;
     pipeline.admission.admit_unstored(Admission::request(context, target, Operation::Create, parameters.dry_run), review.clone()).await?;
     let requested: Vec<String> =
@@ -57,9 +64,17 @@ pub(super) async fn serve(
         ..KubernetesClaims::default()
     };
     bind(&pipeline.storage, target, &review["spec"]["boundObjectRef"], &mut bound).await?;
+    if let Some(max) = issuer.max_expiration.and_then(|max| i64::try_from(max.as_secs()).ok()).filter(|max| seconds > *max) {
+        context.warn(format!("requested expiration of {seconds} seconds shortened to {max} seconds"));
+        seconds = max;
+    }
+    // Older clients read their pod's token only once. The response keeps the short lifetime, so that kubelets still replace it hourly.
+    let is_injected = seconds == INJECTED_SECONDS && bound.pod.is_some() && audiences.iter().all(|audience| *audience == issuer.name);
+    let is_extended = issuer.extend_expiration && is_injected;
+    bound.warnafter = is_extended.then_some(now + seconds);
     let claims = Claims {
         aud: audiences.clone(),
-        exp: now + seconds,
+        exp: now + if is_extended { EXTENDED_SECONDS } else { seconds },
         iat: now,
         nbf: now,
         iss: issuer.name.clone(),
@@ -78,7 +93,7 @@ pub(super) async fn serve(
     review["metadata"]["creationTimestamp"] = json!(Timestamp::from_seconds(now).rfc3339());
     review["spec"]["audiences"] = json!(audiences);
     review["spec"]["expirationSeconds"] = json!(seconds);
-    review["status"] = json!({"token": token, "expirationTimestamp": Timestamp::from_seconds(claims.exp).rfc3339()});
+    review["status"] = json!({"token": token, "expirationTimestamp": Timestamp::from_seconds(now + seconds).rfc3339()});
     respond::value(context, StatusCode::CREATED, &review)
 }
 

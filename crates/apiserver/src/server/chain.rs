@@ -4,6 +4,7 @@
 use super::{Server, router};
 use crate::audit::RequestFacts;
 use crate::auth::authentication;
+use crate::auth::service_account::Remarks;
 use crate::codec::respond;
 use crate::context::RequestContext;
 use crate::filters::limits::RequestPermit;
@@ -143,10 +144,11 @@ async fn with_authentication(
     timeout: Result<Option<Duration>, Status>,
 ) -> Response<Body> {
     let (RequestHead { caller, info, query, id }, received) = (head, SystemTime::now());
+    let mut remarks = Remarks::default();
     let (user, peer, fence) = match caller {
         Caller::Local { user, fence } => (Ok(user), None, fence),
         Caller::Remote { peer, certificate } => {
-            (server.authenticator.authenticate(certificate, request.headers_mut()).await, Some(peer), None)
+            (server.authenticator.authenticate(certificate, request.headers_mut(), &mut remarks).await, Some(peer), None)
         }
     };
     let (user, timeout) = match timeout {
@@ -158,6 +160,7 @@ async fn with_authentication(
         let arrival = RequestFacts { id: &id, uri, headers: request.headers(), peer, info: &info, received };
         audit.record(user.as_deref().unwrap_or(&UserInfo::default()), &arrival).map(Box::new)
     });
+    record.iter().for_each(|record| remarks.annotate(record));
     let mut context = match user {
         Ok(user) => RequestContext::new(user, info, query, request.headers().clone(), fence),
         Err(err) => {
@@ -168,6 +171,7 @@ async fn with_authentication(
         }
     };
     context.audit = record;
+    remarks.warn(&context);
     let response = match audit_and_impersonate(&server, &mut context).await {
         Ok(()) => with_limits(server, &context, request, timeout).await,
         Err(err) => respond::error(Some(&context), &err.truncated()),

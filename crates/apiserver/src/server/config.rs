@@ -25,6 +25,17 @@ impl FrontProxy {
     pub const CLIENT_NAME: &str = "system:auth-proxy";
 }
 
+/// The settings of service account tokens and bootstrap tokens.
+#[derive(Clone, Copy, Debug)]
+pub struct TokenOptions {
+    /// A TokenRequest for a longer lifetime gets this one.
+    pub max_expiration: Option<Duration>,
+    /// Whether the token that pods get by default stays valid for a year, although it is replaced every hour.
+    pub extend_expiration: bool,
+    /// Whether bootstrap tokens authenticate.
+    pub bootstrap_tokens: bool,
+}
+
 /// The configuration of an API server.
 pub struct ApiServerConfig {
     /// Identifies this server in its cluster, across restarts. Its identity Lease is named after it.
@@ -47,6 +58,8 @@ pub struct ApiServerConfig {
     pub service_account_verifier: Verifier,
     /// The issuer of service account tokens, and their default audience.
     pub issuer: String,
+    /// The lifetimes of service account tokens, and whether bootstrap tokens are accepted.
+    pub tokens: TokenOptions,
     /// Authenticates other bearer tokens, such as join tokens.
     pub token_authenticator: Option<Arc<dyn TokenAuthenticator>>,
     /// The client certificate and CA for connections to kubelets. Without it, logs, exec, attach and port-forward fail.
@@ -104,6 +117,7 @@ impl ApiServerConfig {
             service_account_verifier: service_account_key.verifier(vec![issuer.clone()]),
             service_account_key,
             issuer,
+            tokens: TokenOptions { max_expiration: None, extend_expiration: true, bootstrap_tokens: true },
             token_authenticator: None,
             kubelet_tls: None,
             front_proxy: None,
