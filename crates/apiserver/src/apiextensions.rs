@@ -13,13 +13,9 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 use tokio::sync::watch;
-use tricorn_meta::{Reason, Status, StatusDetails};
+use tricorn_meta::Status;
 use tricorn_registry::{Freshness, Object, Predicate};
-
-/// How long a request waits for the CRDs to sync before it uses the known ones.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The custom resources that this server serves.
 pub(crate) struct CustomResources {
@@ -55,20 +51,9 @@ impl CustomResources {
         *self.revision.borrow() > 0
     }
 
-    /// Waits, for a limited time, until the handlers are as fresh as `version`.
-    ///
-    /// Fails with 503 before the first sync, because a client that gets 404 for a resource concludes that its objects are gone.
+    /// Waits, for a limited time, until the handlers are as fresh as `version`. Fails with 503 before the first sync.
     pub(crate) async fn wait_for_sync(&self, version: Freshness) -> Result<(), Status> {
-        let known = async {
-            let revision = self.storage.registry.revision(&crd_resource(), version).await.ok()?;
-            self.revision.subscribe().wait_for(|at| *at >= revision).await.ok().map(drop)
-        };
-        if self.storage.registry.store().leadership().borrow().leader.is_some() {
-            let _timed_out = tokio::time::timeout(SYNC_TIMEOUT, known).await;
-        }
-        let why = "the request has been made before all known HTTP paths have been installed, please try again";
-        let later = || Some(StatusDetails { retry_after_seconds: 1, ..StatusDetails::default() });
-        if self.is_ready() { Ok(()) } else { Err(Status::custom(503, Reason::ServiceUnavailable, why, later())) }
+        self.storage.wait_for_sync(&crd_resource(), &self.revision, version).await
     }
 
     /// Keeps the handlers in sync with the CRDs until the watch fails.

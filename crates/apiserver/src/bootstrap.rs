@@ -44,13 +44,15 @@ const FLOW_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the system namespaces and the `kubernetes` Service are restored.
 const ESSENTIAL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The settings that bootstrap objects depend on. All but `service_address` are fields of `ApiServerConfig`.
+/// The settings that bootstrap objects depend on. Most are fields of `ApiServerConfig`.
 pub(crate) struct BootstrapConfig {
     pub name: String,
     pub advertise_address: IpAddr,
     pub advertise_port: u16,
     /// The cluster IP of the `kubernetes` Service.
     pub service_address: Ipv4Addr,
+    /// The ConfigMap that tells aggregated servers how to authenticate requests.
+    pub extension_authentication: Option<Value>,
     pub runtime_config: RuntimeConfig,
 }
 
@@ -203,8 +205,11 @@ async fn remove(bootstrap: &Bootstrap, object: &Object) -> Result<(), Status> {
     }
 }
 
-/// The update function for bootstrap objects. Only flow control objects and RBAC objects are ever updated.
+/// The update function for bootstrap objects. Only ConfigMaps, flow control objects and RBAC objects are ever updated.
 fn updated(existing: &Value, wanted: &Value) -> Option<Value> {
+    if wanted["kind"] == "ConfigMap" {
+        return fields(&["data"])(existing, wanted);
+    }
     if defaults::is_flow_control_object(wanted) {
         return defaults::update(existing, wanted);
     }

@@ -1,6 +1,9 @@
 //! API discovery: `/api`, `/apis` and the paths below them, in the legacy and the aggregated format.
 
+mod groups;
 pub(crate) mod openapi;
+
+pub(crate) use groups::{CUSTOM_PRIORITIES, Served};
 
 use crate::codec::media::{Encoding, Offer, View};
 use crate::codec::{media, respond};
@@ -19,8 +22,8 @@ const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGrou
 const AGGREGATED_PROTOBUF: &str = "application/vnd.kubernetes.protobuf;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// Serves `/api`, `/apis` and the groups and versions below them. `address` is the server's advertised `host:port`.
-pub(crate) fn serve(handlers: &HandlerTable, address: &str, context: &RequestContext) -> HandlerResult {
-    let groups = handlers.groups();
+pub(crate) fn serve(served: Served<'_>, address: &str, context: &RequestContext) -> HandlerResult {
+    let (handlers, groups) = (served.handlers, served.groups());
     let parts: Vec<&str> = context.info.path.trim_matches('/').split('/').collect();
     match parts.as_slice() {
         ["api"] | ["apis"] => {
@@ -28,7 +31,7 @@ pub(crate) fn serve(handlers: &HandlerTable, address: &str, context: &RequestCon
             let format = media::negotiate(context.header(ACCEPT), Offer::Discovery)?;
             let groups: Vec<_> = groups.into_iter().filter(|(group, _)| group.is_empty() == core).collect();
             if format.view == View::Discovery {
-                let document = discovery::aggregated(&groups, handlers.resources());
+                let document = served.aggregated_document(&groups);
                 let (media, bytes) = if format.encoding == Encoding::Protobuf {
                     (AGGREGATED_PROTOBUF, tricorn_schema::protobuf::encode(&document).map_err(Status::internal)?)
                 } else {
@@ -69,9 +72,9 @@ fn resources(context: &RequestContext, handlers: &HandlerTable, group: &str, ver
 }
 
 /// The body of `/`: a list of all paths.
-pub(crate) fn root(handlers: &HandlerTable) -> Value {
+pub(crate) fn root(served: Served<'_>) -> Value {
     let mut paths = vec!["/.well-known/openid-configuration".to_owned(), "/api".to_owned(), "/api/v1".to_owned(), "/apis".to_owned()];
-    for (group, versions) in handlers.groups().iter().filter(|(group, _)| !group.is_empty()) {
+    for (group, versions) in served.groups().iter().filter(|(group, _)| !group.is_empty()) {
         paths.push(format!("/apis/{group}"));
         paths.extend(versions.iter().map(|version| format!("/apis/{group}/{version}")));
     }

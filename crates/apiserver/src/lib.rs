@@ -16,12 +16,13 @@
 //! | `admission` | admission webhooks and policies |
 //! | `rest` | the generic verbs, admission and the write pipeline |
 //! | `resources` | subresources, and resources that are not stored |
-//! | `apiextensions`, `discovery` | CustomResourceDefinitions; discovery and OpenAPI |
+//! | `apiextensions`, `aggregator`, `discovery` | CustomResourceDefinitions; APIServices; discovery and OpenAPI |
 //! | `flowcontrol`, `bootstrap` | API Priority and Fairness; the objects that every cluster has |
 //! | `metrics`, `health`, `filters` | request metrics, health endpoints, and the remaining stages of the filter chain |
 //! | `server` | wiring, the filter chain and routing: the only module that sees all components |
 
 mod admission;
+mod aggregator;
 mod allocator;
 mod apiextensions;
 mod audit;

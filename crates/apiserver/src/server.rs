@@ -13,6 +13,7 @@ pub use listener::Listening;
 pub use local::LocalService;
 
 use crate::admission::DynamicAdmission;
+use crate::aggregator::{Aggregator, front_proxy};
 use crate::allocator::{self, AllocatorConfig, ServiceAllocator};
 use crate::apiextensions::{CustomResources, controller};
 use crate::auth::bootstrap_token::BootstrapTokens;
@@ -46,6 +47,7 @@ pub(crate) struct Server {
     pub pipeline: Arc<WritePipeline>,
     pub resources: Resources,
     pub custom_resources: Arc<CustomResources>,
+    pub aggregator: Arc<Aggregator>,
     pub bootstrap: Arc<Bootstrap>,
     pub limits: Limits,
     pub metrics: Metrics,
@@ -80,6 +82,7 @@ impl Server {
             advertise_address: config.advertise_address,
             advertise_port: config.advertise_port,
             service_address: allocator.first(),
+            extension_authentication: config.front_proxy.as_ref().map(|proxy| front_proxy::config_map(&proxy.client_ca_pem, &proxy.ca_pem)),
             runtime_config: config.runtime_config.clone(),
         };
         let admission = Admission::new(storage.clone(), authorization.clone(), DynamicAdmission::new(storage.clone()));
@@ -98,6 +101,7 @@ impl Server {
         };
         Arc::new(Self {
             custom_resources: Arc::new(CustomResources::new(pipeline.clone())),
+            aggregator: Arc::new(Aggregator::new(pipeline.clone(), egress, config.front_proxy.as_ref().map(|proxy| proxy.identity.clone()))),
             bootstrap: Arc::new(Bootstrap::new(pipeline.clone(), bootstrap, stop.clone())),
             limits: Limits::new(
                 config.priority_and_fairness,
@@ -123,6 +127,7 @@ impl Server {
         let registry = self.storage.registry.clone();
         authorization::spawn(&self.authorization, &registry, &mut tasks);
         tasks.spawn("custom resources", &self.custom_resources, controller::run);
+        tasks.spawn("aggregator", &self.aggregator, Aggregator::run);
         if let Some(flow) = &self.limits.flow {
             tasks.spawn("flow control", flow, move |flow| flowcontrol::follow(flow, registry.clone()));
         }
@@ -144,6 +149,7 @@ impl Server {
             ("informer-sync", self.authorization.is_synced()),
             // kube-apiserver's names, for clients that ask for one of these checks.
             ("poststarthook/crd-informer-synced", self.custom_resources.is_ready()),
+            ("poststarthook/apiservice-registration-controller", self.aggregator.is_ready()),
             ("poststarthook/start-system-namespaces-controller", bootstrapped),
             ("poststarthook/rbac/bootstrap-roles", bootstrapped),
             ("poststarthook/scheduling/bootstrap-system-priority-classes", bootstrapped),
@@ -161,6 +167,7 @@ impl Server {
         self.pipeline.admission.dynamic.register_metrics(&mut all);
         self.limits.flow.iter().for_each(|flow| flow.register(&mut all));
         self.config.audit.iter().for_each(|audit| audit.register(&mut all));
+        self.aggregator.register(&mut all);
         tricorn_client::register_metrics(&mut all);
         metrics::register_storage_and_build(&self.storage, &mut all);
         metrics::render(all)

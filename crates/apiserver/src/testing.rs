@@ -64,6 +64,7 @@ impl TestApi {
         let server = Server::new(config, Registry::new(store.clone(), Encryption::default()));
         // No task syncs the CRDs, so requests must not wait for one.
         server.custom_resources.revision.send_replace(i64::MAX);
+        server.aggregator.revision.send_replace(i64::MAX);
         server.authorization.set_synced(true);
         Self { server, store }
     }

@@ -16,7 +16,7 @@ const MODULE_ORDER: &[(&str, &str)] = &[
     (
         "apiserver",
         "blocking object_meta tasks version http audit context handlers storage codec auth allocator egress admission rest resources apiextensions
-         discovery flowcontrol bootstrap metrics health filters server",
+         aggregator discovery flowcontrol bootstrap metrics health filters server",
     ),
     ("etcd-api", "error authn budget transport config services metrics http inspect server"),
     ("controllers", "config framework apps auth batch lifecycle network node policy storage"),

@@ -2,6 +2,8 @@
 //! CRDs.
 
 use super::{Bootstrap, RETRY_DELAY, ensure, fields, remove};
+use crate::aggregator::api_services;
+use crate::discovery::CUSTOM_PRIORITIES;
 use crate::handlers::HandlerTable;
 use crate::handlers::custom::crd::crd_resource;
 use crate::object_meta;
@@ -9,15 +11,13 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tricorn_meta::Status;
-use tricorn_registry::{Freshness, Object, StoredResource};
+use tricorn_registry::{Freshness, Object};
 use tricorn_schema::catalog;
 
 /// Marks an APIService as created by the server: once [`AT_START`], or reconciled [`CONTINUOUSLY`].
 const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
 const AT_START: &str = "onstart";
 const CONTINUOUSLY: &str = "true";
-/// `groupPriorityMinimum` and `versionPriority` of a custom group.
-const CUSTOM_PRIORITIES: (u32, u32) = (1000, 100);
 
 /// `groupPriorityMinimum` by the first word of a group, as upstream has it.
 const PRIORITIES: [(&str, u32); 20] = [
@@ -80,10 +80,6 @@ fn of_definition(crd: &Value) -> impl Iterator<Item = Value> {
 /// Resets the spec, but only of an APIService that the server manages.
 fn updated(existing: &Value, wanted: &Value) -> Option<Value> {
     fields(&["spec"])(existing, wanted).filter(|_| existing["metadata"]["labels"][MANAGED] == CONTINUOUSLY)
-}
-
-fn api_services() -> StoredResource {
-    StoredResource::builtin("apiregistration.k8s.io", "apiservices", false)
 }
 
 /// Reconciles the APIServices of custom groups while this server is the leader. Servers with different views of the CRDs would undo each

@@ -1,6 +1,7 @@
 //! `/openapi/v2` and `/openapi/v3`, which `kubectl explain` and client-side validation read.
 
 use super::{hash, with_etag};
+use crate::aggregator::{ApiService, merge_openapi};
 use crate::blocking;
 use crate::codec::respond::CachedBody;
 use crate::codec::{media, respond};
@@ -9,8 +10,9 @@ use crate::handlers::{HandlerTable, ResourceHandler};
 use crate::http::HandlerResult;
 use crate::storage::Storage;
 use axum::body::Body;
+use bytes::Bytes;
 use http::header::{ACCEPT, CACHE_CONTROL, HeaderValue, LOCATION, VARY};
-use http::{Response, StatusCode};
+use http::{Request, Response, StatusCode};
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use std::fmt::Write;
@@ -40,6 +42,8 @@ static BUILTIN_HASH: LazyLock<String> = LazyLock::new(|| {
 /// The v2 document. Each encoding is generated on first request and cached.
 #[derive(Default)]
 struct V2Document {
+    /// The parts from aggregated servers.
+    aggregated: Vec<Bytes>,
     /// The JSON, and the ETag of both encodings.
     text: OnceLock<(CachedBody, String)>,
     protobuf: OnceLock<CachedBody>,
@@ -48,24 +52,26 @@ struct V2Document {
 impl V2Document {
     fn text(&self, handlers: &HandlerTable) -> &(CachedBody, String) {
         self.text.get_or_init(|| {
-            let text = build_v2(handlers).to_string();
+            let text = build_v2(handlers, &self.aggregated).to_string();
             let tag = hash(text.as_bytes());
             (CachedBody::new(text.into()), tag)
         })
     }
 
     fn protobuf(&self, handlers: &HandlerTable) -> &CachedBody {
-        self.protobuf.get_or_init(|| CachedBody::new(openapi_proto::encode(&build_v2(handlers)).into()))
+        self.protobuf.get_or_init(|| CachedBody::new(openapi_proto::encode(&build_v2(handlers, &self.aggregated)).into()))
     }
 }
 
-fn build_v2(handlers: &HandlerTable) -> Value {
+fn build_v2(handlers: &HandlerTable, aggregated: &[Bytes]) -> Value {
     let mut definitions = DEFINITIONS.clone();
     for off in tricorn_schema::catalog().resources().filter(|one| handlers.get(&one.group, &one.version, &one.plural).is_none()) {
         definitions.retain(|name, _| !name.starts_with(&off.definition));
     }
     let customs: Vec<_> = handlers.all().iter().filter_map(|handler| handler.published()).collect();
-    openapi::v2(&definitions, handlers.resources(), &customs)
+    let mut document = openapi::v2(&definitions, handlers.resources(), &customs);
+    aggregated.iter().for_each(|part| merge_openapi(&mut document, part));
+    document
 }
 
 /// Whether the path addresses an OpenAPI document.
@@ -82,20 +88,25 @@ pub(crate) struct OpenApi {
 
 impl OpenApi {
     /// With hundreds of CRDs, generating a document takes seconds, so at most two are generated at a time.
-    pub(crate) async fn serve(&self, storage: &Storage, context: &RequestContext) -> HandlerResult {
+    pub(crate) async fn serve(&self, storage: &Storage, aggregated: &[Arc<ApiService>], context: &RequestContext, request: Request<Body>) -> HandlerResult {
         static GENERATORS: Semaphore = Semaphore::const_new(2);
+        let root = context.info.path.strip_prefix("/openapi/v3/").unwrap_or_default().trim_end_matches('/');
+        if let Some(service) = aggregated.iter().find(|service| service.backend.root() == root) {
+            return if context.info.is_mutating() { Err(Status::method_not_allowed()) } else { service.backend.proxy_openapi(request).await };
+        }
         let _permit = GENERATORS.acquire().await.map_err(Status::internal)?;
         let handlers = storage.handlers.load_full();
         blocking::run(|| match context.info.path.starts_with("/openapi/v2") {
-            true => v2(&self.v2_document(&handlers), &handlers, context),
-            false => v3(&handlers, context),
+            true => v2(&self.v2_document(&handlers, aggregated), &handlers, context),
+            false => v3(&handlers, aggregated, context),
         })
     }
 
-    fn v2_document(&self, handlers: &Arc<HandlerTable>) -> Arc<V2Document> {
+    fn v2_document(&self, handlers: &Arc<HandlerTable>, aggregated: &[Arc<ApiService>]) -> Arc<V2Document> {
+        let aggregated: Vec<Bytes> = aggregated.iter().filter_map(|service| service.backend.documents().openapi_v2).collect();
         let mut cached = self.v2.lock();
-        if cached.0.as_ptr() != Arc::as_ptr(handlers) {
-            *cached = (Arc::downgrade(handlers), Arc::default());
+        if cached.0.as_ptr() != Arc::as_ptr(handlers) || cached.1.aggregated != aggregated {
+            *cached = (Arc::downgrade(handlers), Arc::new(V2Document { aggregated, ..V2Document::default() }));
         }
         cached.1.clone()
     }
@@ -110,12 +121,13 @@ fn v2(document: &V2Document, handlers: &HandlerTable, context: &RequestContext) 
     })
 }
 
-fn v3(handlers: &HandlerTable, context: &RequestContext) -> HandlerResult {
+fn v3(handlers: &HandlerTable, aggregated: &[Arc<ApiService>], context: &RequestContext) -> HandlerResult {
     let roots = openapi::v3_roots(handlers.resources());
     let root = context.info.path.trim_start_matches("/openapi/v3").trim_matches('/');
     if root.is_empty() {
-        let url = |root| json!({"serverRelativeURL": address(root, &document_hash(handlers, root))});
-        let paths: Value = roots.iter().map(|root| (root, url(root))).collect();
+        let local = roots.iter().map(|root| (root.clone(), address(root, &document_hash(handlers, root))));
+        let remote = aggregated.iter().filter_map(|service| Some((service.backend.root(), service.backend.documents().openapi_v3?)));
+        let paths: Value = local.chain(remote).map(|(root, url)| (root, json!({"serverRelativeURL": url}))).collect();
         // The index is JSON regardless of `Accept`.
         let text = serde_json::to_vec(&json!({"paths": paths})).map_err(Status::internal)?;
         return with_etag(context, &hash(&text), || Ok(respond::bytes(context, StatusCode::OK, media::JSON, text.into())));
@@ -174,7 +186,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::testing::{TestApi, within};
-    use http::Request;
     use http::header::{ACCEPT_ENCODING, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
     use http_body_util::BodyExt;
 

@@ -47,7 +47,7 @@ impl Egress {
     }
 
     /// Reads an object of the core group.
-    pub(crate) async fn read(&self, resource: &str, namespace: &str, name: &str) -> Result<Arc<Object>, Status> {
+    pub(super) async fn read(&self, resource: &str, namespace: &str, name: &str) -> Result<Arc<Object>, Status> {
         self.storage.registry.read(&self.storage.core(resource)?.stored, namespace, name).await
     }
 }

@@ -51,6 +51,12 @@ pub(crate) fn endpoint_slices() -> StoredResource {
     StoredResource::builtin("discovery.k8s.io", "endpointslices", true)
 }
 
+/// Selects the EndpointSlices of the Service `name`.
+pub(crate) fn of_service(name: &str) -> Predicate {
+    let name = name.to_owned();
+    Predicate::new(move |slice| slice.label(SERVICE_NAME_LABEL) == Some(&name))
+}
+
 impl Egress {
     /// Resolves a Service port, given by name or number, to a random ready pod behind it.
     ///
@@ -89,10 +95,8 @@ impl Egress {
     }
 
     /// The EndpointSlices of a Service.
-    pub(crate) async fn slices(&self, namespace: &str, name: &str) -> Result<Vec<Arc<Object>>, Status> {
-        let name = name.to_owned();
-        let predicate = Predicate::new(move |slice| slice.label(SERVICE_NAME_LABEL) == Some(&name));
-        let query = ListQuery { namespace: Some(namespace.to_owned()), predicate, ..ListQuery::default() };
+    async fn slices(&self, namespace: &str, name: &str) -> Result<Vec<Arc<Object>>, Status> {
+        let query = ListQuery { namespace: Some(namespace.to_owned()), predicate: of_service(name), ..ListQuery::default() };
         match self.storage.registry.list(&endpoint_slices(), &query).await? {
             ListOutcome::Page(page) => Ok(page.objects),
             ListOutcome::Expired { message, .. } => Err(Status::expired(message)),

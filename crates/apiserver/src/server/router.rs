@@ -3,7 +3,7 @@
 use super::Server;
 use crate::codec::respond;
 use crate::context::RequestContext;
-use crate::discovery::{self, openapi};
+use crate::discovery::{self, Served, openapi};
 use crate::flowcontrol;
 use crate::handlers::ResourceHandler;
 use crate::health;
@@ -15,24 +15,23 @@ use tricorn_meta::Status;
 use tricorn_registry::Freshness;
 
 pub(super) async fn dispatch(server: &Server, context: &RequestContext, request: Request<Body>) -> HandlerResult {
-    if !context.info.is_resource {
-        let is_openapi = openapi::is_document(&context.info.path);
-        if is_openapi || context.info.path.starts_with("/apis") {
-            Box::pin(server.custom_resources.wait_for_sync(Freshness::Latest)).await?;
-        }
-        return if is_openapi { Box::pin(server.openapi.serve(&server.storage, context)).await } else { path(server, context) };
-    }
     let info = &context.info;
     let find = || server.storage.handler(&info.group, &info.version, &info.resource);
-    let handler = match find() {
-        Some(handler) if handler.is_builtin() => Some(handler),
-        // The CRD may just have been established on another server, or been changed through this one.
-        known => {
-            Box::pin(server.custom_resources.wait_for_sync(if known.is_some() { Freshness::ReadYourWrites } else { Freshness::Latest }))
-                .await
-                .map(|()| find())?
+    let mut handler = info.is_resource.then(find).flatten();
+    let is_openapi = openapi::is_document(&info.path);
+    if !handler.as_ref().is_some_and(|handler| handler.is_builtin()) && (info.is_resource || is_openapi || info.path.starts_with("/apis")) {
+        Box::pin(wait_for_routes(server, info, handler.is_some())).await?;
+        if let Some(service) = server.aggregator.route(info) {
+            return Box::pin(service.proxy(&context.user, !info.is_resource, request)).await;
         }
-    };
+        handler = find();
+    }
+    if is_openapi {
+        return Box::pin(server.openapi.serve(&server.storage, &server.aggregator.services(), context, request)).await;
+    }
+    if !info.is_resource {
+        return path(server, context);
+    }
     let lacks_namespace = info.is_namespaced && info.namespace.is_empty() && !info.name.is_empty();
     if lacks_namespace && handler.as_ref().is_some_and(|handler| handler.namespaced && handler.is_builtin()) {
         return Err(Status::bad_request("Namespace parameter required."));
@@ -45,6 +44,18 @@ pub(super) async fn dispatch(server: &Server, context: &RequestContext, request:
         server.metrics.deprecated(&handler, &info.subresource);
     }
     server.resources.serve(context, &handler, request).await
+}
+
+/// Waits for the CRDs and APIServices. One may just have been created through another server, or been changed through this one.
+async fn wait_for_routes(server: &Server, info: &RequestInfo, has_handler: bool) -> Result<(), Status> {
+    match server.aggregator.route(info) {
+        Some(service) if service.is_available => server.aggregator.wait_for_sync(Freshness::ReadYourWrites).await,
+        None if has_handler && server.aggregator.is_ready() => server.custom_resources.wait_for_sync(Freshness::ReadYourWrites).await,
+        _ => {
+            let (crds, services) = (server.custom_resources.wait_for_sync(Freshness::Latest), server.aggregator.wait_for_sync(Freshness::Latest));
+            futures::future::try_join(crds, services).await.map(drop)
+        }
+    }
 }
 
 fn is_read(info: &RequestInfo) -> bool {
@@ -82,7 +93,8 @@ fn path(server: &Server, context: &RequestContext) -> HandlerResult {
     let only_reads = matches!(context.info.verb.as_str(), "get" | "head");
     let trimmed = path.trim_end_matches('/');
     let address = || format!("{}:{}", server.config.advertise_address, server.config.advertise_port);
-    let discover = || discovery::serve(&server.storage.handlers.load(), &address(), context);
+    let served = Served { handlers: &server.storage.handlers.load(), aggregated: &server.aggregator.services() };
+    let discover = || discovery::serve(served, &address(), context);
     match trimmed {
         // Upstream restricts the method on these paths only.
         "/version" | "/.well-known/openid-configuration" | "/openid/v1/jwks" | "/api" if !only_reads => Err(Status::method_not_allowed()),
@@ -101,7 +113,7 @@ fn path(server: &Server, context: &RequestContext) -> HandlerResult {
             let keys = server.config.service_account_verifier.key_set().to_string();
             Ok(respond::bytes(context, StatusCode::OK, tricorn_schema::openapi::JWKS_MEDIA_TYPE, keys.into()))
         }
-        "" => respond::pretty_document(context, &discovery::root(&server.storage.handlers.load())),
+        "" => respond::pretty_document(context, &discovery::root(served)),
         "/api" | "/apis" => discover(),
         _ if path.starts_with("/api/") || path.starts_with("/apis/") => match discover()? {
             found if found.status() != StatusCode::NOT_FOUND && !only_reads => Err(Status::method_not_allowed()),

@@ -3,13 +3,10 @@
 use std::collections::HashSet;
 
 use futures::future::join;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::APIResource;
 use kube::Client;
+use kube::core::discovery::v2::APIResourceDiscovery;
 use kube::core::{ApiResource, GroupVersionKind};
-use tracing::debug;
 use tricorn_client::{Context as _, RequestError};
-
-use crate::framework::parallelize;
 
 /// One resource, as discovery describes it.
 #[derive(Clone, Debug)]
@@ -17,6 +14,8 @@ pub(super) struct ServedResource {
     pub(super) resource: ApiResource,
     pub(super) namespaced: bool,
     pub(super) verbs: Vec<String>,
+    /// Whether it belongs to an aggregated API that is unavailable.
+    pub(super) is_stale: bool,
 }
 
 impl ServedResource {
@@ -31,45 +30,30 @@ impl ServedResource {
     }
 }
 
-/// All resources but subresources, and whether every group answered.
+/// All resources but subresources, and whether that is certain: it is not while an aggregated API has never been reached.
 pub(super) async fn resources(client: &Client) -> Result<(Vec<ServedResource>, bool), RequestError> {
-    let (core, groups) = join(client.list_core_api_resources("v1"), client.list_api_groups()).await;
-    let core = core.context("discover", || "the core group".to_owned())?;
-    let mut all: Vec<ServedResource> = core.resources.iter().filter_map(|resource| served("", "v1", resource)).collect();
-    let mut versions = Vec::new();
-    for mut group in groups.context("discover", || "the API groups".to_owned())?.groups {
-        // Not every kind of a group is in its preferred version.
-        group.versions.sort_by_key(|version| group.preferred_version.as_ref().is_none_or(|preferred| preferred.version != version.version));
-        versions.extend(group.versions.into_iter().map(|version| (group.name.clone(), version.version)));
-    }
-    let list = |(group, version): (String, String)| async move {
-        let list = client.list_api_group_resources(&format!("{group}/{version}")).await;
-        (group, version, list)
-    };
-    let (mut known, mut complete) = (HashSet::new(), true);
-    for (group, version, list) in parallelize::each(versions, list).await {
-        match list {
-            Ok(list) => {
-                let new = list.resources.iter().filter(|resource| known.insert((group.clone(), resource.name.clone())));
-                all.extend(new.filter_map(|resource| served(&group, &version, resource)));
-            }
-            Err(error) => {
-                debug!(group, version, %error, "failed to discover an API group");
-                complete = false;
-            }
+    let (core, named) = join(client.list_core_api_versions_aggregated(), client.list_api_groups_aggregated()).await;
+    let (core, named) = (core.context("discover", || "the core group".to_owned())?, named.context("discover", || "the API groups".to_owned())?);
+    let (mut all, mut known, mut complete) = (Vec::new(), HashSet::new(), true);
+    for group in core.items.into_iter().chain(named.items) {
+        let name = group.metadata.and_then(|metadata| metadata.name).unwrap_or_default();
+        // The preferred version comes first, but not every kind of a group is in it.
+        for version in group.versions {
+            let is_stale = version.freshness.as_deref() == Some("Stale");
+            complete &= !(is_stale && version.resources.is_empty());
+            let new = version.resources.into_iter().filter(|resource| known.insert((name.clone(), resource.resource.clone())));
+            all.extend(new.filter_map(|resource| served(&name, version.version.as_deref()?, resource, is_stale)));
         }
     }
     Ok((all, complete))
 }
 
-fn served(group: &str, version: &str, resource: &APIResource) -> Option<ServedResource> {
-    if resource.name.contains('/') {
-        return None;
-    }
-    let kind = GroupVersionKind::gvk(group, version, &resource.kind);
+fn served(group: &str, version: &str, resource: APIResourceDiscovery, is_stale: bool) -> Option<ServedResource> {
+    let kind = GroupVersionKind::gvk(group, version, &resource.response_kind?.kind?);
     Some(ServedResource {
-        resource: ApiResource::from_gvk_with_plural(&kind, &resource.name),
-        namespaced: resource.namespaced,
-        verbs: resource.verbs.clone(),
+        resource: ApiResource::from_gvk_with_plural(&kind, &resource.resource?),
+        namespaced: resource.scope? == "Namespaced",
+        verbs: resource.verbs,
+        is_stale,
     })
 }

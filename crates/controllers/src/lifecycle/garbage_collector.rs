@@ -19,7 +19,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource as _;
 use parking_lot::{Mutex, RwLock};
 use serde_json::{Value, json};
-use tricorn_client::{EventKind, Next, Recorder, RequestError};
+use tricorn_client::{EventKind, Informers, Next, Recorder, RequestError};
 
 use self::graph::{Graph, Node, WorkItem};
 use self::monitors::Monitors;
@@ -34,6 +34,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 struct Collector {
     client: kube::Client,
+    informers: Informers,
     recorder: Recorder,
     graph: Mutex<Graph>,
     /// The served resources, by group and kind.
@@ -52,7 +53,7 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
 impl Collector {
     fn new(context: &Context) -> Self {
         let recorder = context.recorder.named("garbage-collector-controller");
-        Self { client: context.client.clone(), recorder, graph: Mutex::default(), resources: RwLock::default() }
+        Self { client: context.client.clone(), informers: context.informers.clone(), recorder, graph: Mutex::default(), resources: RwLock::default() }
     }
 
     async fn reconcile(self: Arc<Self>, work: WorkItem) -> Result<Next, RequestError> {

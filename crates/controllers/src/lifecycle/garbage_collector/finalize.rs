@@ -58,15 +58,23 @@ impl Collector {
 
     async fn list_dependents(&self, namespace: &str, owners: &HashMap<&str, &Node>) -> Result<Listing, RequestError> {
         // Discovery is repeated too, because a dependent's kind may be as new as the dependent.
-        let (mut resources, is_complete) = discovery::resources(&self.client).await?;
+        let (mut resources, _) = discovery::resources(&self.client).await?;
         resources.retain(|resource| is_collected(resource) && (resource.namespaced || namespace.is_empty()));
+        // An unavailable aggregated API must not hold up other kinds, so its objects are taken from the cache, if that has them.
+        let cached = resources.extract_if(.., |found| found.is_stale && self.informers.metadata(&found.resource).is_synced());
+        let cached: HashSet<String> = cached.map(|found| found.label()).collect();
         let is_dependent = |meta: &ObjectMeta| meta.owner_references.iter().flatten().any(|owner| owners.contains_key(owner.uid.as_str()));
         let lists = parallelize::each(resources, |resource| async move {
             let objects = DynamicApi::new(&self.client, &resource, namespace).list(is_dependent).await;
             (Arc::new(resource), objects)
         });
         let mut graph = Graph::default();
-        let mut failure = (!is_complete).then(|| "discovery failed for some API groups".to_owned());
+        let mut failure = None;
+        for uid in owners.keys() {
+            for node in self.graph.lock().dependents(uid).filter(|node| cached.contains(&node.resource.label())) {
+                graph.insert(node.clone());
+            }
+        }
         for (resource, objects) in lists.await {
             for object in objects.inspect_err(|error| failure = Some(error.to_string())).unwrap_or_default() {
                 graph.insert(Node { resource: resource.clone(), object: Arc::new(object) });

@@ -17,8 +17,8 @@ use crate::lifecycle::discovery::{self, ServedResource};
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay between a change of a CustomResourceDefinition and discovery, which takes a moment to show it.
 const DISCOVERY_DELAY: Duration = Duration::from_secs(1);
-/// Delay before discovery is repeated after a failure.
-const DISCOVERY_RETRY: Duration = Duration::from_secs(30);
+/// How often discovery is repeated. An aggregated API can change its resources at any time.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Whether objects of this resource are garbage collected. Events are not: there are many, and they expire.
 pub(super) fn is_collected(found: &ServedResource) -> bool {
@@ -40,16 +40,15 @@ pub(super) struct Monitors {
     /// By the resource's qualified name.
     running: HashMap<String, Monitor>,
     discovery_changed: Arc<Notify>,
-    is_complete: bool,
 }
 
 impl Monitors {
     /// Starts the watches and waits for their first lists.
     pub(super) async fn start(context: Context, collector: Arc<Collector>, queue: Queue<WorkItem>) -> Result<Self, RequestError> {
-        let mut this = Self { context, collector, queue, running: HashMap::new(), discovery_changed: Arc::default(), is_complete: false };
+        let mut this = Self { context, collector, queue, running: HashMap::new(), discovery_changed: Arc::default() };
         this.refresh().await?;
         let synced = async {
-            for monitor in this.running.values() {
+            for monitor in this.running.values().filter(|monitor| !monitor.resource.is_stale) {
                 monitor.informer.synced().await;
             }
         };
@@ -71,7 +70,7 @@ impl Monitors {
         loop {
             tokio::select! {
                 () = self.discovery_changed.notified() => self.context.clock.sleep(DISCOVERY_DELAY).await,
-                () = self.context.clock.sleep(DISCOVERY_RETRY), if !self.is_complete => {}
+                () = self.context.clock.sleep(DISCOVERY_INTERVAL) => {}
             }
             let result = self.refresh().await;
             match (&result, is_failing) {
@@ -81,14 +80,12 @@ impl Monitors {
                 (Ok(()), false) => {}
             }
             is_failing = result.is_err();
-            self.is_complete &= !is_failing;
         }
     }
 
-    /// Starts and stops watches to match discovery. While discovery of a group fails, no resource is treated as removed.
+    /// Starts and stops watches to match discovery. While the resources of a group are unknown, no resource is treated as removed.
     async fn refresh(&mut self) -> Result<(), RequestError> {
         let (resources, is_complete) = discovery::resources(&self.collector.client).await?;
-        self.is_complete = is_complete;
         let served: HashMap<String, Arc<ServedResource>> = resources.into_iter().map(|found| (found.label(), Arc::new(found))).collect();
         {
             let mut by_kind = self.collector.resources.write();

@@ -21,7 +21,7 @@ const HOLD: &str = "example.com/hold";
 /// A namespaced resource.
 pub(super) fn resource(api_version: &str, kind: &str) -> Arc<ServedResource> {
     let resource = ApiResource::from_gvk(&api_version.parse::<GroupVersion>().unwrap().with_kind(kind));
-    Arc::new(ServedResource { resource, namespaced: true, verbs: Vec::new() })
+    Arc::new(ServedResource { resource, namespaced: true, verbs: Vec::new(), is_stale: false })
 }
 
 /// A blocking reference. It names no controller, so that an object can have several.
@@ -56,7 +56,7 @@ fn unwatched(client: kube::Client) -> Collector {
 /// Adds an object to the collector's graph, as its watch would.
 fn observe<K: Kind>(collector: &Collector, object: &K) {
     let namespaced = object.namespace().is_some();
-    let resource = Arc::new(ServedResource { resource: ApiResource::erase::<K>(&()), namespaced, verbs: Vec::new() });
+    let resource = Arc::new(ServedResource { resource: ApiResource::erase::<K>(&()), namespaced, verbs: Vec::new(), is_stale: false });
     collector.graph.lock().insert(Node { resource, object: Arc::new(PartialObjectMetadata { metadata: object.meta().clone() }) });
 }
 
