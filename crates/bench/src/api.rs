@@ -1,11 +1,14 @@
 //! `tricorn bench api`: throughput, latency and cost of a Kubernetes API server, for single-object reads and writes, three kinds of list,
-//! and watch fan-out.
+//! watch fan-out, and extension points.
 
 mod events;
+mod extensions;
 mod load;
+mod manifests;
 mod objects;
 mod pods;
 mod watch;
+mod webhook;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -81,10 +84,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Concurrent lists, as when several controllers start together.
 const CONCURRENT_LISTS: usize = 4;
 
-/// Runs the chosen workloads. The ConfigMaps are created first and deleted last, even if those workloads are not measured. The pods
-/// workload runs after that.
+/// Runs the chosen workloads. The ConfigMaps are created first and deleted last, even if those workloads are not measured. The other
+/// workloads run after that.
 pub async fn run(args: &ApiArgs, progress: ProgressFn<'_>) -> Result<ApiReport> {
-    let clients = connect(args).await?;
+    let (config, connections) = connect(args).await?;
+    let run = format!("bench-{:08x}", rand::random::<u32>());
+    let clients = Vec::from_iter(connections.iter().map(|client| Objects::new(client.clone(), &run, args)));
     let mut measurements = Vec::new();
     let needs_config_maps = args.workloads.iter().any(|load| ApiLoad::ON_CONFIG_MAPS.contains(load));
     for load in ApiLoad::ON_CONFIG_MAPS.into_iter().filter(|_| needs_config_maps) {
@@ -109,6 +114,10 @@ pub async fn run(args: &ApiArgs, progress: ProgressFn<'_>) -> Result<ApiReport> 
         pods.tear_down().await?;
         measurements.push(measured?);
     }
+    for load in ApiLoad::ON_EXTENSIONS.into_iter().filter(|load| args.workloads.contains(load)) {
+        progress(load.name());
+        measurements.extend(extensions::run(load, &config, connections.clone(), args).await.context(load.name())?);
+    }
     Ok(ApiReport { measurements })
 }
 
@@ -121,17 +130,16 @@ pub(crate) async fn config(path: &Path) -> Result<Config> {
     Ok(config)
 }
 
-/// Returns one handle on the run's ConfigMaps for each connection.
-async fn connect(args: &ApiArgs) -> Result<Vec<Objects>> {
+/// Returns one client for each connection, and their configuration.
+async fn connect(args: &ApiArgs) -> Result<(Config, Vec<Client>)> {
     let mut config = config(&args.kubeconfig).await?;
     if let Some(server) = &args.server {
         config.cluster_url = server.parse().with_context(|| format!("--server {server}"))?;
     }
-    let run = format!("bench-{:08x}", rand::random::<u32>());
     // Four clients share a connection, to resemble separate programs.
     let connections = args.clients.div_ceil(4).max(1);
-    let client = || Client::try_from(config.clone()).context("create a client");
-    (0..connections).map(|_| Ok(Objects::new(client()?, &run, args))).collect()
+    let clients = (0..connections).map(|_| Client::try_from(config.clone()).context("create a client")).collect::<Result<_>>()?;
+    Ok((config, clients))
 }
 
 async fn measure(load: ApiLoad, clients: &[Objects], args: &ApiArgs) -> Result<Measurement> {
@@ -148,29 +156,41 @@ async fn measure(load: ApiLoad, clients: &[Objects], args: &ApiArgs) -> Result<M
         _ if load.is_list() => (args.lists, CONCURRENT_LISTS.min(args.clients)),
         _ => (args.total, args.clients),
     };
+    let clients = Vec::from_iter(clients.iter().map(|objects| objects.with_known(known.clone())));
+    let operation = move |objects: Objects, number| async move { objects.operation(load, number).await };
+    drive(load.name(), &clients, concurrency, operations, &args.pids, operation).await
+}
+
+/// Measures `operations` calls of `operation`, `concurrency` at a time, spread over the clients.
+async fn drive<C: Clone + Send + 'static, F: Future<Output = Result<()>> + Send>(
+    name: &str,
+    clients: &[C],
+    concurrency: usize,
+    operations: u64,
+    pids: &[u32],
+    operation: impl Fn(C, u64) -> F + Copy + Send + 'static,
+) -> Result<Measurement> {
     let numbers = Arc::new(OperationCounter::up_to(operations));
-    let run = Run::begin(&args.pids);
+    let run = Run::begin(pids);
     let mut tasks = JoinSet::new();
-    for objects in clients.iter().cycle().take(concurrency.max(1)) {
-        tasks.spawn(run_client(load, objects.with_known(known.clone()), numbers.clone()));
+    for client in clients.iter().cycle().take(concurrency.max(1)) {
+        let (client, numbers) = (client.clone(), numbers.clone());
+        tasks.spawn(async move {
+            let mut tally = Tally::default();
+            while let Some(number) = numbers.next() {
+                let start = Instant::now();
+                match tokio::time::timeout(REQUEST_TIMEOUT, operation(client.clone(), number)).await {
+                    Ok(Ok(())) => tally.success(start.elapsed()),
+                    Ok(Err(error)) => tally.failure(format!("{error:#}")),
+                    Err(_) => tally.failure("timed out after 30 s"),
+                }
+            }
+            tally
+        });
     }
     let mut tally = Tally::default();
     while let Some(done) = tasks.join_next().await {
         tally.merge(done.context("a client task failed")?);
     }
-    Ok(run.end(load.name(), tally).await)
-}
-
-/// One client's share of a workload.
-async fn run_client(load: ApiLoad, objects: Objects, numbers: Arc<OperationCounter>) -> Tally {
-    let mut tally = Tally::default();
-    while let Some(number) = numbers.next() {
-        let start = Instant::now();
-        match tokio::time::timeout(REQUEST_TIMEOUT, objects.operation(load, number)).await {
-            Ok(Ok(())) => tally.success(start.elapsed()),
-            Ok(Err(error)) => tally.failure(format!("{error:#}")),
-            Err(_) => tally.failure("timed out after 30 s"),
-        }
-    }
-    tally
+    Ok(run.end(name, tally).await)
 }

@@ -25,6 +25,14 @@ pub enum ApiLoad {
     Delete,
     /// Create a pod that never runs, patch its status three times, and delete it (not run by default)
     Pods,
+    /// Create ConfigMaps through one mutating webhook, which this command serves (not run by default)
+    Webhook,
+    /// Create ConfigMaps through ten validating admission policies (not run by default)
+    Policies,
+    /// Create custom objects that have 50 CEL rules (not run by default)
+    Rules,
+    /// List custom objects through a conversion webhook, which this command serves (not run by default)
+    ListConverted,
 }
 
 impl ApiLoad {
@@ -42,6 +50,9 @@ impl ApiLoad {
         Self::Delete,
     ];
 
+    /// The workloads on extension points, in the order in which they run.
+    pub const ON_EXTENSIONS: [Self; 4] = [Self::Webhook, Self::Policies, Self::Rules, Self::ListConverted];
+
     /// The name in reports.
     pub fn name(self) -> &'static str {
         match self {
@@ -56,6 +67,10 @@ impl ApiLoad {
             Self::Watch => "watch",
             Self::Delete => "delete",
             Self::Pods => "pods",
+            Self::Webhook => "webhook",
+            Self::Policies => "policies",
+            Self::Rules => "rules",
+            Self::ListConverted => "list-converted",
         }
     }
 

@@ -45,9 +45,9 @@ impl OperationCounter {
 
 /// A list whose items are counted but not parsed, because parsing would measure the client.
 #[derive(Deserialize)]
-struct Page {
+pub(super) struct Page {
     metadata: ListMeta,
-    items: Vec<IgnoredAny>,
+    pub items: Vec<IgnoredAny>,
 }
 
 /// One client's handle on the run's ConfigMaps.
@@ -111,6 +111,7 @@ impl Objects {
             }
             ApiLoad::Delete => drop(self.api.delete(&name, &DeleteParams::default()).await?),
             ApiLoad::Pods => self.pods().run_lifecycle(&name).await?,
+            other => bail!("{} is not a workload on ConfigMaps or pods", other.name()),
         }
         Ok(())
     }
