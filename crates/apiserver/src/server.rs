@@ -82,7 +82,7 @@ impl Server {
             advertise_address: config.advertise_address,
             advertise_port: config.advertise_port,
             service_address: allocator.first(),
-            extension_authentication: config.front_proxy.as_ref().map(|proxy| front_proxy::config_map(&proxy.client_ca_pem, &proxy.ca_pem)),
+            extension_authentication: config.front_proxy.as_ref().map(|proxy| front_proxy::config_map(&proxy.client_ca_pem, &proxy.ca_pem, FrontProxy::CLIENT_NAME)),
             runtime_config: config.runtime_config.clone(),
         };
         let admission = Admission::new(storage.clone(), authorization.clone(), DynamicAdmission::new(storage.clone()));

@@ -126,6 +126,26 @@ async fn api_bench_runs_every_workload() {
     assert_eq!(left, ["kube-root-ca.crt"]);
 }
 
+#[tokio::test]
+async fn api_bench_runs_the_extension_workloads_and_cleans_up() {
+    let server = SingleServer::start().await;
+    let line = "bench api --total 40 --clients 4 --lists 2 --output json --workloads webhook,policies,rules,list-converted";
+    let output = run_within(TIMEOUT, binary(), &Vec::from_iter(line.split(' ')), &[("KUBECONFIG", &server.kubeconfig())]).await;
+    let found: Value = serde_json::from_str(&output.ok()).unwrap();
+    let counts = found["measurements"].as_array().unwrap().iter().map(|load| json!([load["workload"], load["operations"]]));
+    let expected = json!([["webhook", 40], ["policies", 40], ["rules", 40], ["list-converted-1st", 1], ["list-converted", 2]]);
+    assert_eq!(Value::from_iter(counts), expected, "{found}");
+    for collection in [
+        "/api/v1/namespaces/default/configmaps",
+        "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+        "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations",
+        "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies",
+    ] {
+        let left = server.client().await.request_text(http::Request::get(collection).body(Vec::new()).unwrap()).await.unwrap();
+        assert!(!left.contains("bench-"), "{left}");
+    }
+}
+
 /// A kubeconfig with the token of a service account that has the `edit` role in one namespace.
 async fn editor_kubeconfig(server: &SingleServer) -> PathBuf {
     let client = server.client().await;

@@ -6,8 +6,6 @@ use serde_json::{Value, json};
 use tricorn_meta::{Status, UserInfo};
 
 const PREFIX: &str = "x-remote-";
-/// The common name of the front-proxy certificate.
-const CLIENT_NAME: &str = "system:auth-proxy";
 /// What is escaped in the key of an extra, to make it part of a header name.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
@@ -35,14 +33,14 @@ pub(super) fn set_user(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), S
 }
 
 /// The ConfigMap from which aggregated servers read these settings. `client_ca` is the CA of users' certificates.
-pub(crate) fn config_map(client_ca: &str, front_proxy_ca: &str) -> Value {
+pub(crate) fn config_map(client_ca: &str, front_proxy_ca: &str, client_name: &str) -> Value {
     let one = |text: &str| json!([text]).to_string();
     json!({
         "apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system"},
         "data": {
             "client-ca-file": client_ca,
-            "requestheader-allowed-names": one(CLIENT_NAME),
+            "requestheader-allowed-names": one(client_name),
             "requestheader-client-ca-file": front_proxy_ca,
             "requestheader-extra-headers-prefix": one("X-Remote-Extra-"),
             "requestheader-group-headers": one("X-Remote-Group"),

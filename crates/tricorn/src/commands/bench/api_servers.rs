@@ -59,13 +59,13 @@ async fn measure(args: &Args, cluster: &Cluster, dir: &Path, progress: ProgressF
     Ok(ApiResults::Compared { loads, peak_bytes: [peak(&pids)?, peak(upstream.pid().as_slice())?] })
 }
 
-/// All ConfigMap workloads, on `objects` objects.
+/// The workloads on ConfigMaps and on extension points, on `objects` objects.
 fn loads(objects: u64, kubeconfig: PathBuf, pids: Vec<u32>) -> ApiArgs {
     ApiArgs {
         kubeconfig,
         server: None,
         namespace: "default".into(),
-        workloads: ApiLoad::ON_CONFIG_MAPS.to_vec(),
+        workloads: [&ApiLoad::ON_CONFIG_MAPS[..], &ApiLoad::ON_EXTENSIONS].concat(),
         clients: 32,
         total: objects,
         value_size: 1 << 10,
