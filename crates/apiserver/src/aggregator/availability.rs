@@ -115,10 +115,10 @@ async fn write_condition(aggregator: &Aggregator, read: &Object, verdict: &Resul
     }
     let context = RequestContext::internal(UserInfo::new("system:apiserver", ["system:masters"]));
     let (target, parameters) = (Target { handler: &handler, subresource: "status", namespace: "", name: read.name() }, WriteParameters::internal());
-    let change = |current: &Object| {
-        let mut next = current.value().clone();
+    let change = |current: Arc<Value>| {
+        let mut next = Value::clone(&current);
         object_meta::put_condition(&mut next, condition.clone());
-        Ok((current.revision() == read.revision()).then_some(next))
+        std::future::ready(Ok((object_meta::text(&current, "resourceVersion").parse() == Ok(read.revision())).then_some(next)))
     };
     let written = aggregator.pipeline.update_object(Write::new(&context, target, &parameters), change).await?;
     match (is_available(read.value()), is_available(written.value())) {
