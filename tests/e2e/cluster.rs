@@ -4,3 +4,4 @@ mod backup;
 mod bench;
 mod failover;
 mod up_and_down;
+mod webhook_failover;

@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 
 pub use self::load::ApiLoad;
 use self::objects::{Objects, OperationCounter};
+pub use self::webhook::{ADMITTED_LABEL, Webhook};
 use crate::ProgressFn;
 use crate::measure::{Measurement, Run, Tally};
 use crate::report;

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use futures::FutureExt;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -20,11 +21,11 @@ use tokio_util::task::AbortOnDropHandle;
 use tricorn_pki::{Authority, ClientAuth, Profile, RotatingIdentity, server_config};
 
 /// The label that the admission webhook adds.
-pub(super) const ADMITTED_LABEL: &str = "tricorn-bench-admitted";
+pub const ADMITTED_LABEL: &str = "tricorn-bench-admitted";
 const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(24);
 
 /// Serves until it is dropped.
-pub(super) struct Webhook {
+pub struct Webhook {
     address: SocketAddr,
     ca_pem: String,
     _task: AbortOnDropHandle<()>,
@@ -33,6 +34,11 @@ pub(super) struct Webhook {
 impl Webhook {
     /// Listens on a free port of `ip`.
     pub async fn start(ip: IpAddr) -> Result<Self> {
+        Self::delayed_by(ip, || async {}).await
+    }
+
+    /// Like [`Self::start`], but each request first waits for a call of `delay`.
+    pub async fn delayed_by<F: Future<Output = ()> + Send + 'static>(ip: IpAddr, delay: impl Fn() -> F + Clone + Send + 'static) -> Result<Self> {
         let now = SystemTime::now();
         let authority = Authority::create("bench", now, CERTIFICATE_LIFETIME)?;
         let identity = authority.issue(&Profile::server("webhook", vec![ip.to_string()], CERTIFICATE_LIFETIME), now)?;
@@ -44,10 +50,11 @@ impl Webhook {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 let _ = stream.set_nodelay(true);
-                let handshake = acceptor.accept(stream);
+                let (handshake, delay) = (acceptor.accept(stream), delay.clone());
+                let service = hyper::service::service_fn(move |request| delay().then(|()| serve(request)));
                 connections.spawn(async move {
                     let stream = TokioIo::new(handshake.await.ok()?);
-                    Builder::new(TokioExecutor::new()).serve_connection(stream, hyper::service::service_fn(serve)).await.ok()
+                    Builder::new(TokioExecutor::new()).serve_connection(stream, service).await.ok()
                 });
                 while connections.try_join_next().is_some() {}
             }
@@ -55,6 +62,7 @@ impl Webhook {
         Ok(Self { address, ca_pem: authority.certificate_pem().to_owned(), _task: AbortOnDropHandle::new(task) })
     }
 
+    /// Its `clientConfig`.
     pub fn client_config(&self) -> Value {
         json!({"url": format!("https://{}/", self.address), "caBundle": STANDARD.encode(&self.ca_pem)})
     }
