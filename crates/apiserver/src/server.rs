@@ -82,7 +82,10 @@ impl Server {
             advertise_address: config.advertise_address,
             advertise_port: config.advertise_port,
             service_address: allocator.first(),
-            extension_authentication: config.front_proxy.as_ref().map(|proxy| front_proxy::config_map(&proxy.client_ca_pem, &proxy.ca_pem, FrontProxy::CLIENT_NAME)),
+            extension_authentication: config
+                .front_proxy
+                .as_ref()
+                .map(|proxy| front_proxy::config_map(&proxy.client_ca_pem, &proxy.ca_pem, FrontProxy::CLIENT_NAME)),
             runtime_config: config.runtime_config.clone(),
         };
         let admission = Admission::new(storage.clone(), authorization.clone(), DynamicAdmission::new(storage.clone()));
@@ -101,7 +104,11 @@ impl Server {
         };
         Arc::new(Self {
             custom_resources: Arc::new(CustomResources::new(pipeline.clone())),
-            aggregator: Arc::new(Aggregator::new(pipeline.clone(), egress, config.front_proxy.as_ref().map(|proxy| proxy.identity.clone()))),
+            aggregator: Arc::new(Aggregator::new(
+                pipeline.clone(),
+                egress,
+                config.front_proxy.as_ref().map(|proxy| proxy.identity.clone()),
+            )),
             bootstrap: Arc::new(Bootstrap::new(pipeline.clone(), bootstrap, stop.clone())),
             limits: Limits::new(
                 config.priority_and_fairness,

@@ -42,7 +42,12 @@ impl Storage {
     /// Waits, for a limited time, until the routes that derive from `resource` are as fresh as `version`. `synced` is their revision.
     ///
     /// Fails with 503 before the first sync, because a client that gets 404 for a resource concludes that its objects are gone.
-    pub(crate) async fn wait_for_sync(&self, resource: &StoredResource, synced: &watch::Sender<i64>, version: Freshness) -> Result<(), Status> {
+    pub(crate) async fn wait_for_sync(
+        &self,
+        resource: &StoredResource,
+        synced: &watch::Sender<i64>,
+        version: Freshness,
+    ) -> Result<(), Status> {
         let known = async {
             let revision = self.registry.revision(resource, version).await.ok()?;
             synced.subscribe().wait_for(|at| *at >= revision).await.ok().map(drop)

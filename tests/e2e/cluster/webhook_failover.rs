@@ -24,8 +24,10 @@ const WRITES: usize = 10;
 async fn follower(cluster: &TestCluster, leader: &str) -> Client {
     let address = cluster.status().await.hosts.into_iter().find(|host| host.name != leader).unwrap().address;
     let kubeconfig = Kubeconfig::read_from(cluster.testbed.kubeconfig()).unwrap();
-    let config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await.unwrap();
-    Config { cluster_url: format!("https://{address}:6443").parse().unwrap(), default_retry: false, ..config }.try_into().unwrap()
+    let mut config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await.unwrap();
+    config.cluster_url = format!("https://{address}:6443").parse().unwrap();
+    config.default_retry = false;
+    config.try_into().unwrap()
 }
 
 fn map(name: &str) -> ConfigMap {
@@ -57,7 +59,8 @@ async fn writes_under_admission_survive_the_leaders_death() {
     let closed = gate.write().await;
     let writes = join_all((0..WRITES).map(async |number| maps.create(&params, &map(&format!("during-{number}"))).await.unwrap()));
     let fault = async {
-        until("all writes wait", TIMEOUT, async || Some(()).filter(|()| calls.load(Ordering::Relaxed) == WRITES).ok_or("some do not")).await;
+        until("all writes wait", TIMEOUT, async || Some(()).filter(|()| calls.load(Ordering::Relaxed) == WRITES).ok_or("some do not"))
+            .await;
         kill(cluster.file(), &leader).await.unwrap();
         drop(closed);
     };

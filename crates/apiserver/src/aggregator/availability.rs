@@ -114,7 +114,8 @@ async fn write_condition(aggregator: &Aggregator, read: &Object, verdict: &Resul
         return Ok(());
     }
     let context = RequestContext::internal(UserInfo::new("system:apiserver", ["system:masters"]));
-    let (target, parameters) = (Target { handler: &handler, subresource: "status", namespace: "", name: read.name() }, WriteParameters::internal());
+    let (target, parameters) =
+        (Target { handler: &handler, subresource: "status", namespace: "", name: read.name() }, WriteParameters::internal());
     let change = |current: Arc<Value>| {
         let mut next = Value::clone(&current);
         object_meta::put_condition(&mut next, condition.clone());

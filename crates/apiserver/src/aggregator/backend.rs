@@ -163,7 +163,9 @@ impl ApiService {
         let unavailable = || Ok(respond::text(StatusCode::SERVICE_UNAVAILABLE, "service unavailable\n"));
         match (self.is_available, is_discovery) {
             (false, _) => unavailable(),
-            (true, true) => tokio::time::timeout(DISCOVERY_TIMEOUT, self.backend.proxy(user, request)).await.unwrap_or_else(|_| unavailable()),
+            (true, true) => {
+                tokio::time::timeout(DISCOVERY_TIMEOUT, self.backend.proxy(user, request)).await.unwrap_or_else(|_| unavailable())
+            }
             (true, false) => self.backend.proxy(user, request).await,
         }
     }

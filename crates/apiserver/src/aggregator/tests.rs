@@ -176,7 +176,8 @@ async fn watches_and_upgrades_are_streamed() {
     let (client, accepted) = tokio::io::duplex(1024);
     let server = cluster.api.server.clone();
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-        let caller = crate::server::chain::Caller::Local { user: Arc::new(tricorn_meta::UserInfo::new("admin", ["system:masters"])), fence: None };
+        let caller =
+            crate::server::chain::Caller::Local { user: Arc::new(tricorn_meta::UserInfo::new("admin", ["system:masters"])), fence: None };
         futures::FutureExt::map(crate::server::chain::handle(server.clone(), request.map(Body::new), caller), Ok::<_, String>)
     });
     tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(accepted), service).with_upgrades());

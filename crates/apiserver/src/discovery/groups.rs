@@ -57,7 +57,8 @@ impl<'a> Served<'a> {
                 let Some(service) = self.api_service(group, version) else { continue };
                 let known = service.backend.documents();
                 let freshness = if known.is_current && service.is_available { "Current" } else { "Stale" };
-                document["items"][at]["versions"][place] = json!({"version": version, "freshness": freshness, "resources": *known.resources});
+                document["items"][at]["versions"][place] =
+                    json!({"version": version, "freshness": freshness, "resources": *known.resources});
             }
         }
         document

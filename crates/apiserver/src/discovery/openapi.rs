@@ -88,11 +88,21 @@ pub(crate) struct OpenApi {
 
 impl OpenApi {
     /// With hundreds of CRDs, generating a document takes seconds, so at most two are generated at a time.
-    pub(crate) async fn serve(&self, storage: &Storage, aggregated: &[Arc<ApiService>], context: &RequestContext, request: Request<Body>) -> HandlerResult {
+    pub(crate) async fn serve(
+        &self,
+        storage: &Storage,
+        aggregated: &[Arc<ApiService>],
+        context: &RequestContext,
+        request: Request<Body>,
+    ) -> HandlerResult {
         static GENERATORS: Semaphore = Semaphore::const_new(2);
         let root = context.info.path.strip_prefix("/openapi/v3/").unwrap_or_default().trim_end_matches('/');
         if let Some(service) = aggregated.iter().find(|service| service.backend.root() == root) {
-            return if context.info.is_mutating() { Err(Status::method_not_allowed()) } else { service.backend.proxy_openapi(request).await };
+            return if context.info.is_mutating() {
+                Err(Status::method_not_allowed())
+            } else {
+                service.backend.proxy_openapi(request).await
+            };
         }
         let _permit = GENERATORS.acquire().await.map_err(Status::internal)?;
         let handlers = storage.handlers.load_full();

@@ -52,7 +52,8 @@ async fn wait_for_routes(server: &Server, info: &RequestInfo, has_handler: bool)
         Some(service) if service.is_available => server.aggregator.wait_for_sync(Freshness::ReadYourWrites).await,
         None if has_handler && server.aggregator.is_ready() => server.custom_resources.wait_for_sync(Freshness::ReadYourWrites).await,
         _ => {
-            let (crds, services) = (server.custom_resources.wait_for_sync(Freshness::Latest), server.aggregator.wait_for_sync(Freshness::Latest));
+            let (crds, services) =
+                (server.custom_resources.wait_for_sync(Freshness::Latest), server.aggregator.wait_for_sync(Freshness::Latest));
             futures::future::try_join(crds, services).await.map(drop)
         }
     }

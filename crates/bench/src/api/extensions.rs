@@ -133,7 +133,9 @@ impl Extension {
         }
         match (self.load, self.send(Method::POST, &format!("{}?dryRun=All", self.collection("v1")), &object).await) {
             (ApiLoad::Webhook, Ok(created)) => created.contains(ADMITTED_LABEL),
-            (ApiLoad::Policies | ApiLoad::Rules, Err(error)) => matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 422),
+            (ApiLoad::Policies | ApiLoad::Rules, Err(error)) => {
+                matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 422)
+            }
             (load, result) => load == ApiLoad::ListConverted && result.is_ok(),
         }
     }

@@ -38,7 +38,10 @@ impl Webhook {
     }
 
     /// Like [`Self::start`], but each request first waits for a call of `delay`.
-    pub async fn delayed_by<F: Future<Output = ()> + Send + 'static>(ip: IpAddr, delay: impl Fn() -> F + Clone + Send + 'static) -> Result<Self> {
+    pub async fn delayed_by<F: Future<Output = ()> + Send + 'static>(
+        ip: IpAddr,
+        delay: impl Fn() -> F + Clone + Send + 'static,
+    ) -> Result<Self> {
         let now = SystemTime::now();
         let authority = Authority::create("bench", now, CERTIFICATE_LIFETIME)?;
         let identity = authority.issue(&Profile::server("webhook", vec![ip.to_string()], CERTIFICATE_LIFETIME), now)?;

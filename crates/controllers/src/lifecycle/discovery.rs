@@ -33,7 +33,8 @@ impl ServedResource {
 /// All resources but subresources, and whether that is certain: it is not while an aggregated API has never been reached.
 pub(super) async fn resources(client: &Client) -> Result<(Vec<ServedResource>, bool), RequestError> {
     let (core, named) = join(client.list_core_api_versions_aggregated(), client.list_api_groups_aggregated()).await;
-    let (core, named) = (core.context("discover", || "the core group".to_owned())?, named.context("discover", || "the API groups".to_owned())?);
+    let (core, named) =
+        (core.context("discover", || "the core group".to_owned())?, named.context("discover", || "the API groups".to_owned())?);
     let (mut all, mut known, mut complete) = (Vec::new(), HashSet::new(), true);
     for group in core.items.into_iter().chain(named.items) {
         let name = group.metadata.and_then(|metadata| metadata.name).unwrap_or_default();

@@ -53,7 +53,13 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
 impl Collector {
     fn new(context: &Context) -> Self {
         let recorder = context.recorder.named("garbage-collector-controller");
-        Self { client: context.client.clone(), informers: context.informers.clone(), recorder, graph: Mutex::default(), resources: RwLock::default() }
+        Self {
+            client: context.client.clone(),
+            informers: context.informers.clone(),
+            recorder,
+            graph: Mutex::default(),
+            resources: RwLock::default(),
+        }
     }
 
     async fn reconcile(self: Arc<Self>, work: WorkItem) -> Result<Next, RequestError> {
