@@ -5,6 +5,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Event, Namespace, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use kube::api::{DynamicObject, PostParams, PropagationPolicy};
 use kube::client::Body;
 use kube::core::{ApiResource, GroupVersion};
@@ -50,7 +51,8 @@ async fn is_alive<K: Kind<Scope: 'static>>(h: &Harness, name: &str) -> bool {
 /// A collector without watches, which knows ConfigMaps.
 fn unwatched(client: kube::Client) -> Collector {
     let resources = RwLock::new([((String::new(), "ConfigMap".to_owned()), resource("v1", "ConfigMap"))].into());
-    Collector { client, recorder: Recorder::silent(), graph: Mutex::default(), resources }
+    let informers = Informers::new(client.clone(), tokio_util::sync::CancellationToken::new());
+    Collector { client, informers, recorder: Recorder::silent(), graph: Mutex::default(), resources }
 }
 
 /// Adds an object to the collector's graph, as its watch would.
@@ -87,6 +89,24 @@ async fn dependents_are_deleted_with_their_last_owner() {
     h.wait_for::<ConfigMap>("child", |child| child.owner_references() == std::slice::from_ref(&second)).await;
     h.delete::<ConfigMap>("second").await;
     h.wait_gone::<Secret>("grandchild").await;
+}
+
+#[tokio::test]
+async fn an_unavailable_api_service_holds_up_no_deletion() {
+    let mut h = Harness::start(&[COLLECTOR]).await;
+    let service = json!({"namespace": "default", "name": "missing"});
+    let spec = json!({"group": "sea.example", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1, "service": service});
+    h.create::<APIService>(json!({"metadata": {"name": "v1.sea.example"}, "spec": spec})).await;
+    assert!(!crate::lifecycle::discovery::resources(&h.client).await.unwrap().1);
+    h.restart().await;
+    for (name, policy) in [("a", PropagationPolicy::Background), ("b", PropagationPolicy::Foreground), ("c", PropagationPolicy::Orphan)] {
+        create::<Secret>(&h, name, &[&config_map(&h, name, &[]).await]).await;
+        delete(&h, name, policy).await;
+        h.wait_gone::<ConfigMap>(name).await;
+    }
+    h.wait_gone::<Secret>("a").await;
+    h.wait_gone::<Secret>("b").await;
+    assert!(h.get::<Secret>("c").await.unwrap().owner_references().is_empty());
 }
 
 #[tokio::test]
