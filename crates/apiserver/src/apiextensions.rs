@@ -1,13 +1,16 @@
 //! CustomResourceDefinitions: keeps the handler table in sync with the CRDs, and runs their controller.
 
 pub(crate) mod controller;
+mod conversion;
 mod naming;
 
+use crate::egress::Egress;
 use crate::handlers::ResourceHandler;
 use crate::handlers::custom::crd::{ESTABLISHED, crd_resource, holds};
-use crate::handlers::custom::{RetirementSignal, handlers, stored_handler};
+use crate::handlers::custom::{ConversionWebhook, RetirementSignal, handlers, stored_handler};
 use crate::rest::WritePipeline;
 use crate::storage::Storage;
+use conversion::ConversionWebhooks;
 use naming::{CrdNaming, resolve_names};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -21,6 +24,7 @@ use tricorn_registry::{Freshness, Object, Predicate};
 pub(crate) struct CustomResources {
     storage: Arc<Storage>,
     pipeline: Arc<WritePipeline>,
+    pub conversion: Arc<ConversionWebhooks>,
     /// By CRD name.
     served: Mutex<HashMap<String, ServedCrd>>,
     /// The revision of the CRDs that the handlers reflect; 0 before the first sync.
@@ -33,13 +37,22 @@ struct ServedCrd {
     crd: Arc<Object>,
     handlers: Vec<Arc<ResourceHandler>>,
     retirement: RetirementSignal,
+    webhook: Option<Arc<dyn ConversionWebhook>>,
+}
+
+impl Drop for CustomResources {
+    /// Breaks a cycle: a handler's conversion webhook reads Services from the storage that holds the handler.
+    fn drop(&mut self) {
+        self.storage.handlers.store(Arc::new(self.storage.handlers.load().with_custom(Vec::new())));
+    }
 }
 
 impl CustomResources {
-    pub(crate) fn new(pipeline: Arc<WritePipeline>) -> Self {
+    pub(crate) fn new(pipeline: Arc<WritePipeline>, egress: Arc<Egress>) -> Self {
         Self {
             storage: pipeline.storage.clone(),
             pipeline,
+            conversion: ConversionWebhooks::new(egress),
             served: Mutex::default(),
             revision: watch::Sender::default(),
             is_failing: AtomicBool::new(false),
@@ -78,13 +91,18 @@ impl CustomResources {
         let mut served = self.served.lock();
         let (mut before, mut custom, mut retired) = (std::mem::take(&mut *served), Vec::new(), Vec::new());
         for (crd, _) in results.iter().filter(|(crd, naming_result)| naming_result.conflict.is_none() || holds(crd.value(), ESTABLISHED)) {
-            let serve = |retirement| ServedCrd { crd: Arc::clone(crd), handlers: handlers(&crd.shared_value(), &retirement), retirement };
+            let serve = |retirement, webhook: Option<_>| {
+                let handlers = handlers(&crd.shared_value(), &retirement, webhook.as_ref());
+                ServedCrd { crd: Arc::clone(crd), handlers, retirement, webhook }
+            };
             let own = match before.remove(crd.name()) {
                 Some(old) if old.crd.revision() == crd.revision() => old,
-                Some(old) if old.crd.uid() == crd.uid() && old.crd.value()["spec"] == crd.value()["spec"] => serve(old.retirement),
+                Some(old) if old.crd.uid() == crd.uid() && old.crd.value()["spec"] == crd.value()["spec"] => {
+                    serve(old.retirement, old.webhook)
+                }
                 old => {
                     retired.extend(old.map(|old| (old.retirement, crd.revision())));
-                    serve(RetirementSignal::default())
+                    serve(RetirementSignal::default(), self.conversion.of(&crd.shared_value()))
                 }
             };
             custom.extend(own.handlers.iter().cloned());

@@ -1,6 +1,6 @@
 //! [`ResourceHandler`]: the schema, strategy and storage location of one resource in one version.
 //!
-//! Handlers do no I/O. Built-in and custom resources differ only in where their data comes from.
+//! Handlers do no I/O, except through a CRD's conversion webhook. Built-in and custom resources differ only in where their data comes from.
 
 mod conversion;
 pub(crate) mod custom;

@@ -103,7 +103,7 @@ impl Server {
             },
         };
         Arc::new(Self {
-            custom_resources: Arc::new(CustomResources::new(pipeline.clone())),
+            custom_resources: Arc::new(CustomResources::new(pipeline.clone(), egress.clone())),
             aggregator: Arc::new(Aggregator::new(
                 pipeline.clone(),
                 egress,
@@ -175,6 +175,7 @@ impl Server {
         self.limits.flow.iter().for_each(|flow| flow.register(&mut all));
         self.config.audit.iter().for_each(|audit| audit.register(&mut all));
         self.aggregator.register(&mut all);
+        self.custom_resources.conversion.register_metrics(&mut all);
         tricorn_client::register_metrics(&mut all);
         metrics::register_storage_and_build(&self.storage, &mut all);
         metrics::render(all)

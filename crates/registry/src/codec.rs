@@ -23,7 +23,7 @@ pub(crate) fn encode_error(key: &str, error: &serde_json::Error) -> Status {
 }
 
 /// Writes `apiVersion`, `kind` and `metadata` first, so that [`with_resource_version`] can insert the resourceVersion without parsing.
-fn encode(value: &Value) -> Result<Bytes, serde_json::Error> {
+pub(crate) fn encode(value: &Value) -> Result<Bytes, serde_json::Error> {
     let Some(object) = value.as_object() else {
         return serde_json::to_vec(value).map(Bytes::from);
     };

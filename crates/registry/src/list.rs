@@ -65,6 +65,22 @@ pub struct ListPage {
     pub remaining: Option<usize>,
 }
 
+impl ListPage {
+    /// Ends the result of `query` after `limit` objects, unless that is 0. It is for a caller that selects objects itself.
+    pub fn truncate(&mut self, resource: &StoredResource, query: &ListQuery, limit: usize) {
+        if limit > 0 && self.objects.len() > limit {
+            self.objects.truncate(limit);
+            self.continue_after_last(&resource.prefix, query);
+        }
+    }
+
+    fn continue_after_last(&mut self, prefix: &str, query: &ListQuery) {
+        let last = self.objects.last().map(|object| object.key().trim_start_matches(prefix).to_owned()).unwrap_or_default();
+        let issued = query.continuation.as_ref().and_then(|previous| previous.issued).unwrap_or_else(now_seconds);
+        self.continuation = Some(ContinueToken { revision: Some(self.revision), start: last + "\0", issued: Some(issued) });
+    }
+}
+
 /// Builds one page of a list.
 pub(crate) struct PageBuilder<'a> {
     pub prefix: &'a str,
@@ -93,9 +109,7 @@ impl PageBuilder<'_> {
         let left =
             if query.predicate.is_all() { objects.count() } else { usize::from(objects.any(|object| query.predicate.matches(object))) };
         if left > 0 {
-            let last = page.objects.last().map(|object| object.key().trim_start_matches(self.prefix).to_owned()).unwrap_or_default();
-            let issued = query.continuation.as_ref().and_then(|previous| previous.issued).unwrap_or_else(now_seconds);
-            page.continuation = Some(ContinueToken { revision: Some(self.revision), start: last + "\0", issued: Some(issued) });
+            page.continue_after_last(self.prefix, query);
             page.remaining = query.predicate.is_all().then_some(left);
         }
         page

@@ -88,6 +88,14 @@ impl Object {
         Self::from_value(self.key.clone(), revision, value)
     }
 
+    /// Returns an object with this key and revision and other content, such as the same object in another version.
+    pub fn with_content(&self, value: &Value) -> Result<Self, serde_json::Error> {
+        if self.revision == 0 {
+            return Ok(Self::new(self.key.clone(), 0, Header::of(value), serde_json::to_vec(value)?.into()));
+        }
+        Self::from_encoded(self.key.clone(), value, &codec::encode(value)?, self.revision)
+    }
+
     /// Returns a copy for an update to work on. If the update parses it, the result is freed with the copy and does not stay in the watch
     /// cache's ring buffer.
     pub(crate) fn copy_for_update(&self) -> Self {

@@ -1,8 +1,7 @@
 //! A watch of one resource: a cursor into the ring buffer of its watch cache.
 
-use crate::cache::{Batch, Change, ChangeKind, Delivery, IndexBucket, Position, ResumePoint, WatchCache, WatchEvent, WatcherGroup};
+use crate::cache::{Batch, Change, Delivery, IndexBucket, Position, ResumePoint, WatchCache, WatcherGroup};
 use crate::error::too_old;
-use crate::object::Object;
 use crate::predicate::{IndexSelector, Predicate};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -208,7 +207,7 @@ impl Watch {
         for change in changes {
             revision = revision.max(change.revision);
             if change.revision > self.from && change.object.key().starts_with(&self.scope) {
-                events.extend(event_for(change, &self.predicate));
+                events.extend(change.to_event(&self.predicate));
             }
         }
         Batch::new(events, revision)
@@ -223,29 +222,13 @@ impl Drop for Watch {
     }
 }
 
-/// The event for a change, given the watcher's selector. An object that starts or stops matching appears as added or deleted.
-fn event_for(change: &Change, predicate: &Predicate) -> Option<WatchEvent> {
-    let event = |kind: ChangeKind, object: &Arc<Object>| WatchEvent { kind, object: object.clone() };
-    let after = change.kind != ChangeKind::Deleted && predicate.matches(&change.object);
-    let before = change.previous.as_ref().is_some_and(|previous| predicate.matches(previous));
-    match (before, after) {
-        (false, false) => None,
-        (true, true) => Some(event(change.kind, &change.object)),
-        (false, true) => Some(event(ChangeKind::Added, &change.object)),
-        (true, false) if change.kind == ChangeKind::Deleted => Some(event(change.kind, &change.object)),
-        (true, false) => {
-            let last = change.previous.as_ref()?.with_revision(change.revision).ok()?;
-            Some(event(ChangeKind::Deleted, &Arc::new(last)))
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::cache::State;
+    use crate::cache::{ChangeKind, State};
     use crate::keys::StoredResource;
+    use crate::object::Object;
     use std::sync::Weak;
 
     /// A cache of ConfigMaps at revision 1.

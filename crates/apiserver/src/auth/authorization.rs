@@ -190,7 +190,7 @@ async fn list_and_watch(
         tracing::info!(resource = %stored.plural, "the authorizer's watch recovered");
     }
     loop {
-        for WatchEvent { kind: change, object } in watch.next().await?.events {
+        for WatchEvent { kind: change, object, .. } in watch.next().await?.events {
             if change == ChangeKind::Deleted {
                 known.remove(object.key());
                 authorization.authorizer.write().remove(kind, object.namespace(), object.name());

@@ -5,5 +5,7 @@ pub(crate) mod crd;
 mod jsonpath;
 mod kind;
 mod schemas;
+mod webhook;
 
-pub(crate) use kind::{CustomKind, RetirementSignal, VERBS, handlers, stored_handler};
+pub(crate) use kind::{CustomKind, RetirementSignal, VERBS, go_type, handlers, stored_handler};
+pub(crate) use webhook::ConversionWebhook;

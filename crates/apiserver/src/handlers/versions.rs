@@ -4,9 +4,9 @@
 //! The write pipeline works on the *internal* version: for a built-in resource the storage version, which its defaults and validation are
 //! written for, and for a custom resource the served version, whose schema applies.
 
-use super::custom::CustomKind;
+use super::custom::{ConversionWebhook, CustomKind};
 use super::{ResourceHandler, Source, conversion};
-use crate::object_meta;
+use crate::{blocking, object_meta};
 use serde_json::Value;
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -27,20 +27,49 @@ impl ResourceHandler {
         }
     }
 
-    /// Whether a webhook converts this resource.
-    pub(crate) fn has_conversion_webhook(&self) -> bool {
-        false
+    /// The custom resource and its conversion webhook, if it has one.
+    fn webhook(&self) -> Option<(&Arc<CustomKind>, &Arc<dyn ConversionWebhook>)> {
+        let Source::Custom(kind) = &self.source else { return None };
+        Some((kind, kind.webhook.as_ref()?))
     }
 
-    /// The conversion stage of a read. A stored object must pass it before it is selected or encoded.
-    #[allow(clippy::unused_async)]
-    pub(crate) async fn converted(&self, object: Arc<Object>) -> Result<Arc<Object>, Status> {
+    /// Whether a webhook converts this resource.
+    pub(crate) fn has_conversion_webhook(&self) -> bool {
+        self.webhook().is_some()
+    }
+
+    /// The conversion stage of a read, which stored objects must pass before they are selected or encoded.
+    ///
+    /// With a webhook, it replaces them with their served form. Other conversions cannot fail or wait, and are left to the encoders.
+    pub(crate) async fn convert_stored(&self, objects: &mut [Arc<Object>]) -> Result<(), Status> {
+        let Some((kind, webhook)) = self.webhook() else { return Ok(()) };
+        let mut has_other_versions = false;
+        blocking::run_if_large(objects.iter().map(|object| object.body().len()).sum(), || {
+            for object in objects.iter_mut() {
+                if !self.is_version(object.api_version()) {
+                    has_other_versions = true;
+                } else if !kind.is_current(object) {
+                    *object = Arc::new(object.with_content(&kind.read_stored(object)).map_err(Status::internal)?);
+                }
+            }
+            Ok::<_, Status>(())
+        })?;
+        if has_other_versions { webhook.clone().convert_stored(kind, objects).await } else { Ok(()) }
+    }
+
+    /// [`Self::convert_stored`] for one object.
+    pub(crate) async fn converted(&self, mut object: Arc<Object>) -> Result<Arc<Object>, Status> {
+        self.convert_stored(std::slice::from_mut(&mut object)).await?;
         Ok(object)
     }
 
     /// Converts an object of any version of this resource to `api_version`, without defaulting or pruning it.
-    #[allow(clippy::unused_async)]
     pub(crate) async fn convert(&self, mut value: Value, api_version: &str) -> Result<Value, Status> {
+        // As upstream, an empty object is not sent to the webhook.
+        let has_content = || value.as_object().into_iter().flatten().any(|(name, _)| name != "apiVersion" && name != "kind");
+        if let Some((_, webhook)) = self.webhook().filter(|_| object_meta::api_version(&value) != api_version && has_content()) {
+            return webhook.convert(value, api_version).await;
+        }
         self.convert_locally(&mut value, api_version);
         Ok(value)
     }
@@ -55,46 +84,50 @@ impl ResourceHandler {
     }
 
     /// Stored objects as this version serves them.
-    #[allow(dead_code, clippy::unused_async)]
-    pub(crate) async fn read_in_version(&self, objects: Vec<Arc<Object>>) -> Result<Vec<Arc<Value>>, Status> {
+    #[allow(dead_code)]
+    pub(crate) async fn read_in_version(&self, mut objects: Vec<Arc<Object>>) -> Result<Vec<Arc<Value>>, Status> {
+        self.convert_stored(&mut objects).await?;
         let read = |object: &Arc<Object>| match self.serves_as_stored(object) {
+            // The conversion cache does not count parsed forms.
+            true if self.has_conversion_webhook() => object.parse_uncached(),
             true => object.shared_value(),
             false => Arc::new(self.to_served_version(&object.parse_uncached())),
         };
         Ok(objects.iter().map(read).collect())
     }
 
-    /// Whether the stored bytes can be served unchanged: the object is in this version and needs no defaulting or pruning.
+    /// Whether an object that has passed [`Self::convert_stored`] can be served unchanged: it is in this version and needs no defaulting or
+    /// pruning.
     pub(crate) fn serves_as_stored(&self, object: &Object) -> bool {
-        let is_current = |kind: &CustomKind| !(kind.has_unknown(object) || kind.lacks_defaults(object));
-        self.is_version(object.api_version()) && self.custom_kind().is_none_or(is_current)
+        self.is_version(object.api_version()) && self.custom_kind().is_none_or(|kind| kind.webhook.is_some() || kind.is_current(object))
     }
 
-    /// Converts a stored object to this version.
+    /// Converts an object that has passed [`Self::convert_stored`] to this version.
     pub(crate) fn to_served_version(&self, value: &Value) -> Value {
         let mut value = self.with_current_schema(value).into_owned();
-        if !self.is_version(object_meta::api_version(&value)) {
+        if !self.is_version(object_meta::api_version(&value)) && !self.has_conversion_webhook() {
             self.convert_locally(&mut value, &self.api_version());
         }
         value
     }
 
-    /// Applies a custom resource's current defaults and pruning to a stored object, and normalizes its numbers. The version stays.
+    /// Applies a custom resource's current defaults and pruning to a stored object. The version stays. With a webhook it does nothing,
+    /// since that is part of [`Self::convert_stored`].
     pub(crate) fn with_current_schema<'v>(&self, value: &'v Value) -> Cow<'v, Value> {
-        let Source::Custom(kind) = &self.source else { return Cow::Borrowed(value) };
+        let Some(kind) = self.custom_kind().filter(|kind| kind.webhook.is_none()) else { return Cow::Borrowed(value) };
         let mut read = value.clone();
-        kind.apply_current_schema(&mut read, self.is_version(object_meta::api_version(value)));
-        tricorn_schema::normalize_custom(&mut read);
+        kind.apply_current_schema(&mut read);
         Cow::Owned(read)
     }
 
     /// A stored object in the internal version. A custom object gets the current defaults and pruning, so that an update does not
     /// attribute them to the writer.
     pub(crate) async fn stored_to_internal(&self, object: &Arc<Object>) -> Result<Arc<Value>, Status> {
-        if self.is_builtin() {
-            return Ok(object.shared_value());
-        }
-        Ok(Arc::new(self.to_served_version(object.value())))
+        Ok(match &self.source {
+            Source::Builtin(_) => object.shared_value(),
+            Source::Custom(kind) if kind.webhook.is_some() => self.converted(object.clone()).await?.parse_uncached(),
+            Source::Custom(_) => Arc::new(self.to_served_version(object.value())),
+        })
     }
 
     /// Converts an object of this version to the internal version.

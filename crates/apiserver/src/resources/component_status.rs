@@ -19,7 +19,7 @@ pub(super) fn serve(registry: &Registry, context: &RequestContext, handler: &Arc
     let is_in_touch = registry.store().leadership().borrow().is_receiving_updates();
     let (healthy, message) = if is_in_touch { ("True", "ok") } else { ("False", "this server's store has no leader or is stalled") };
     let conditions = json!([{"type": "Healthy", "status": healthy, "message": message}]);
-    let selected = selectors::predicate(context, handler)?;
+    let selected = selectors::selection(context, handler)?.stored;
     let mut objects = Vec::new();
     for name in COMPONENTS {
         let component = json!({"apiVersion": "v1", "kind": "ComponentStatus", "metadata": {"name": name}, "conditions": conditions});

@@ -1,4 +1,4 @@
-//! Turns the label and field selectors of a list, watch or collection deletion into a predicate.
+//! Turns the label and field selectors of a list, watch or collection deletion into predicates.
 
 use crate::context::RequestContext;
 use crate::handlers::ResourceHandler;
@@ -8,13 +8,21 @@ use tricorn_registry::{Object, Predicate};
 
 const MAX_REQUIREMENTS: usize = 128;
 
-/// Builds the predicate for the objects that the request selects.
-pub(crate) fn predicate(context: &RequestContext, handler: &Arc<ResourceHandler>) -> Result<Predicate, Status> {
+/// The objects that a request selects.
+pub(crate) struct Selection {
+    /// What the registry evaluates on stored objects.
+    pub stored: Predicate,
+    /// What can be evaluated only after a conversion webhook, which may change labels and any field but the name and namespace.
+    pub converted: Predicate,
+}
+
+/// Parses the request's selectors.
+pub(crate) fn selection(context: &RequestContext, handler: &Arc<ResourceHandler>) -> Result<Selection, Status> {
     let labels = match context.query.get("labelSelector") {
         None => LabelSelector::everything(),
         Some(text) => LabelSelector::parse(text).map_err(Status::bad_request)?,
     };
-    let fields = match context.query.get("fieldSelector") {
+    let mut fields = match context.query.get("fieldSelector") {
         None => FieldSelector::everything(),
         Some(text) => FieldSelector::parse(text).map_err(|error| Status::bad_request(error.to_string()))?,
     };
@@ -31,8 +39,26 @@ pub(crate) fn predicate(context: &RequestContext, handler: &Arc<ResourceHandler>
     if name.is_some() && !fields.is_everything() && fields.exact("metadata.name") != name.as_deref() {
         return Err(Status::bad_request("fieldSelector metadata.name doesn't match requested name"));
     }
+    if !handler.has_conversion_webhook() {
+        return Ok(Selection { stored: predicate(context, handler, name, labels, fields), converted: Predicate::all() });
+    }
+    let mut identity = FieldSelector::everything();
+    identity.requirements.extend(fields.requirements.extract_if(.., |one| matches!(&*one.path, "metadata.name" | "metadata.namespace")));
+    Ok(Selection {
+        stored: predicate(context, handler, name, LabelSelector::everything(), identity),
+        converted: predicate(context, handler, None, labels, fields),
+    })
+}
+
+fn predicate(
+    context: &RequestContext,
+    handler: &Arc<ResourceHandler>,
+    name: Option<String>,
+    labels: LabelSelector,
+    fields: FieldSelector,
+) -> Predicate {
     if labels.is_everything() && fields.is_everything() && name.is_none() {
-        return Ok(Predicate::all());
+        return Predicate::all();
     }
     let narrowest = narrowest(context, handler, &fields).map(|(field, value)| (field.to_owned(), value.to_owned(), handler.clone()));
     let handler = handler.clone();
@@ -41,10 +67,10 @@ pub(crate) fn predicate(context: &RequestContext, handler: &Arc<ResourceHandler>
             && (fields.is_everything() || fields.matches_by(|field| Some(handler.field(object, field))))
             && labels.matches_by(|key| object.label(key))
     });
-    let Some((field, value, handler)) = narrowest else { return Ok(predicate) };
+    let Some((field, value, handler)) = narrowest else { return predicate };
     // The index key includes the version, since a field's path may differ between versions.
     let named = format!("{} {}", handler.gvk().api_version(), handler.field_name(&field));
-    Ok(predicate.with_index(named, move |object| handler.field(object, &field), value))
+    predicate.with_index(named, move |object| handler.field(object, &field), value)
 }
 
 /// The most selective equality among the request's fields, for use as an index. Returns `None` if the URL's namespace is the best one,

@@ -13,6 +13,8 @@ pub struct WatchEvent {
     pub kind: ChangeKind,
     /// The object that the event carries.
     pub object: Arc<Object>,
+    /// For a modification, the object before it.
+    pub previous: Option<Arc<Object>>,
 }
 
 /// The events that a watcher receives at once.

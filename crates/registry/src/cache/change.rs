@@ -1,7 +1,9 @@
 //! One change to one object, shared by all watchers.
 
+use super::batch::WatchEvent;
 use crate::decoder::Decoder;
 use crate::object::Object;
+use crate::predicate::Predicate;
 use std::sync::Arc;
 use tricorn_meta::Status;
 use tricorn_proto::mvccpb::Event;
@@ -60,6 +62,20 @@ impl Change {
             None => (ChangeKind::Deleted, previous.as_ref().and_then(|last| last.with_revision(kv.mod_revision).ok()).map(Arc::new)),
         };
         Ok(object.map(|object| Self::new(kv.mod_revision, kind, object, previous)))
+    }
+
+    /// The event for a watcher with this selector. An object that starts or stops matching appears as added or deleted.
+    pub fn to_event(&self, predicate: &Predicate) -> Option<WatchEvent> {
+        let after = self.kind != ChangeKind::Deleted && predicate.matches(&self.object);
+        let before = self.previous.as_ref().filter(|previous| predicate.matches(previous));
+        let (kind, object, previous) = match (before, after) {
+            (None, false) => return None,
+            (Some(previous), true) => (self.kind, self.object.clone(), Some(previous.clone())),
+            (None, true) => (ChangeKind::Added, self.object.clone(), None),
+            (Some(_), false) if self.kind == ChangeKind::Deleted => (self.kind, self.object.clone(), None),
+            (Some(previous), false) => (ChangeKind::Deleted, Arc::new(previous.with_revision(self.revision).ok()?), None),
+        };
+        Some(WatchEvent { kind, object, previous })
     }
 
     /// The size that counts against memory limits: the object in all of its cached encodings.

@@ -218,7 +218,7 @@ async fn a_cleanup_finds_objects_of_a_version_that_is_not_served() {
     let mut crd = definition("crowns", "Crown");
     crd["spec"]["versions"][0]["served"] = json!(false);
     let crd = Object::unstored(crd).unwrap();
-    assert!(handlers(&crd.shared_value(), &Default::default()).is_empty());
+    assert!(handlers(&crd.shared_value(), &Default::default(), None).is_empty());
     assert_eq!(&*stored_handler(&api.server.storage.handlers.load(), &crd).unwrap().stored.prefix, "/registry/sea.example/crowns/");
     api.stop().await;
 }

@@ -1,7 +1,7 @@
 //! One version of a custom resource: its defaulting, pruning and validation, and the handlers built from a CRD.
 
-use super::columns;
 use super::schemas::Schema;
+use super::{ConversionWebhook, columns};
 use crate::handlers::{HandlerTable, ResourceHandler, ScalePaths, preference};
 use crate::object_meta;
 use serde_json::Value;
@@ -10,7 +10,7 @@ use tricorn_meta::json::format_like_go;
 use tricorn_meta::{FieldError, GroupVersionKind, Timestamp, gvk};
 use tricorn_registry::Object;
 use tricorn_schema::openapi::CustomResourceVersion;
-use tricorn_schema::{Resource, SchemaNode, Subresource, custom, kinds, normalize_metadata, prune, prune_unknown};
+use tricorn_schema::{Resource, SchemaNode, Subresource, custom, kinds, normalize_custom, normalize_metadata, prune, prune_unknown};
 
 /// Ends the watches of a CRD's handlers when those are replaced. It holds 0 until the CRD's spec changes or the CRD is deleted, and then
 /// the last revision that the old handlers may serve.
@@ -24,9 +24,8 @@ pub(crate) struct CustomKind {
     schema: Arc<Schema>,
     /// The schemas of all versions, served or not.
     schemas: Arc<[Arc<Schema>]>,
-    /// Whether converting between versions prunes fields. It does not with the `Webhook` strategy: webhooks are not called, so pruning
-    /// would lose data.
-    prunes: bool,
+    /// With the `Webhook` strategy, what converts between the versions.
+    pub webhook: Option<Arc<dyn ConversionWebhook>>,
     /// The CRD's revision. Objects written after it were validated against this schema.
     pub since: i64,
     pub retirement: RetirementSignal,
@@ -48,7 +47,7 @@ impl CustomKind {
     /// The schema of another version, served or not.
     pub(crate) fn node_in(&self, api_version: &str) -> Option<SchemaNode<'_>> {
         let is_of_group = gvk::split_api_version(api_version).0 == self.schema.resource.group;
-        self.schemas.iter().find(|schema| is_of_group && schema.is_of(api_version)).map(|schema| schema.node())
+        self.schema_of(api_version).filter(|_| is_of_group).map(|schema| schema.node())
     }
 
     /// The input for this version's OpenAPI documents.
@@ -61,42 +60,60 @@ impl CustomKind {
         self.schema.hash()
     }
 
-    /// Applies the current defaults and pruning to an object that may have been stored under an older schema or another version.
+    pub(crate) fn api_version(&self) -> String {
+        gvk::join_api_version(&self.schema.resource.group, &self.schema.resource.version)
+    }
+
+    /// Applies the current defaults and pruning to an object that may have been stored under an older schema or another version, and
+    /// normalizes its numbers. Its `apiVersion` stays.
     ///
-    /// `is_own` says that it was stored in this version. Defaults always come from the version that it was stored in.
-    pub(crate) fn apply_current_schema(&self, value: &mut Value, is_own: bool) {
-        let is_current = is_own && object_meta::text(value, "resourceVersion").parse::<i64>().is_ok_and(|revision| revision > self.since);
-        if let Some(schema) = self.defaults_of(object_meta::api_version(value)) {
-            custom::apply_defaults(schema, value);
+    /// Defaults come from the version that it was stored in. It is pruned by this version's schema, unless a webhook has yet to convert it.
+    pub(crate) fn apply_current_schema(&self, value: &mut Value) {
+        let stored = self.schema_of(object_meta::api_version(value));
+        if let Some(schema) = stored.filter(|schema| schema.has_defaults()) {
+            custom::apply_defaults(schema.written(), value);
         }
-        if self.prunes && !is_current {
-            prune(self.node(), value);
+        let pruned_by = if self.webhook.is_some() { stored } else { Some(&self.schema) };
+        let is_recent = object_meta::text(value, "resourceVersion").parse::<i64>().is_ok_and(|revision| revision > self.since);
+        if let Some(schema) = pruned_by.filter(|schema| !(is_recent && schema.is_of(object_meta::api_version(value)))) {
+            prune(schema.node(), value);
         }
+        normalize_custom(value);
+    }
+
+    /// Parses a stored object and applies [`Self::apply_current_schema`].
+    pub(crate) fn read_stored(&self, object: &Object) -> Value {
+        let mut value = Arc::unwrap_or_clone(object.parse_uncached());
+        self.apply_current_schema(&mut value);
+        value
     }
 
     /// Prunes the result of an apply. The merge accepts any field in an object whose schema lists no properties.
     pub(crate) fn prune_applied(&self, value: &mut Value) {
-        if self.prunes {
-            prune_unknown(self.node(), value);
-        }
+        prune_unknown(self.node(), value);
     }
 
     /// Prunes an object by the storage version's schema.
     pub(crate) fn prune_for_storage(&self, value: &mut Value) {
-        if let Some(stored) = self.schemas.iter().find(|schema| self.prunes && schema.version()["storage"] == true) {
+        if let Some(stored) = self.schemas.iter().find(|schema| schema.version()["storage"] == true) {
             prune(stored.node(), value);
         }
     }
 
+    /// Whether a stored object of this version needs no defaulting or pruning.
+    pub(crate) fn is_current(&self, object: &Object) -> bool {
+        !(self.has_unknown(object) || self.lacks_defaults(object))
+    }
+
     /// Whether a stored object of this version has fields that the current schema would prune.
-    pub(crate) fn has_unknown(&self, object: &Object) -> bool {
+    fn has_unknown(&self, object: &Object) -> bool {
         let schema = self.schema.written();
         let keeps = schema.is_null() || schema["x-kubernetes-preserve-unknown-fields"] == true;
         let is_known = |(name, field): (&String, &Value)| {
             let own = matches!(name.as_str(), "apiVersion" | "kind" | "metadata");
             own || schema["properties"].get(name).map_or(keeps, |property| custom::is_pruned(property, field))
         };
-        self.prunes && object.revision() <= self.since && !object.value().as_object().into_iter().flatten().all(is_known)
+        object.revision() <= self.since && !object.value().as_object().into_iter().flatten().all(is_known)
     }
 
     pub(crate) fn default(&self, value: &mut Value) {
@@ -104,15 +121,14 @@ impl CustomKind {
         custom::apply_defaults(self.schema.written(), value);
     }
 
-    /// Whether a stored object lacks defaults that its version's current schema has.
-    pub(crate) fn lacks_defaults(&self, object: &Object) -> bool {
+    /// Whether a stored object of this version lacks defaults that the current schema has.
+    fn lacks_defaults(&self, object: &Object) -> bool {
         // Most schemas have no defaults, and their objects are served without being parsed.
-        self.defaults_of(object.api_version()).is_some_and(|schema| !custom::is_defaulted(schema, object.value()))
+        self.schema.has_defaults() && !custom::is_defaulted(self.schema.written(), object.value())
     }
 
-    /// The schema of a version, if it has defaults.
-    fn defaults_of(&self, api_version: &str) -> Option<&Value> {
-        self.schemas.iter().find(|schema| schema.is_of(api_version) && schema.has_defaults()).map(|schema| schema.written())
+    fn schema_of(&self, api_version: &str) -> Option<&Arc<Schema>> {
+        self.schemas.iter().find(|schema| schema.is_of(api_version))
     }
 
     /// Whether [`Self::validate`] is known to compile no large regular expressions.
@@ -158,25 +174,36 @@ impl CustomKind {
 
 /// Describes a value with the name of its Go type.
 fn describe_type(value: &Value) -> String {
-    let name = match value {
+    format!("{} is of the type {}", format_like_go(value), go_type(value))
+}
+
+/// The Go type that a JSON value is decoded to, for upstream's error messages.
+pub(crate) fn go_type(value: &Value) -> &'static str {
+    match value {
+        Value::Null => "<nil>",
         Value::String(_) => "string",
         Value::Bool(_) => "bool",
         Value::Array(_) => "[]interface {}",
         Value::Object(_) => "map[string]interface {}",
-        _ if value.is_i64() => "int64",
-        _ => "float64",
-    };
-    format!("{} is of the type {name}", format_like_go(value))
+        Value::Number(number) if number.is_i64() => "int64",
+        Value::Number(_) => "float64",
+    }
 }
 
 /// Builds one handler for each served version of a CRD.
-pub(crate) fn handlers(crd: &Arc<Value>, retirement: &RetirementSignal) -> Vec<Arc<ResourceHandler>> {
-    versions(crd, retirement, |version| version["served"] == true)
+pub(crate) fn handlers(
+    crd: &Arc<Value>,
+    retirement: &RetirementSignal,
+    webhook: Option<&Arc<dyn ConversionWebhook>>,
+) -> Vec<Arc<ResourceHandler>> {
+    versions(crd, retirement, webhook, |version| version["served"] == true)
 }
 
 /// Builds the handler of the storage version, whether it is served or not. Returns `None` if a built-in resource has the same name.
+///
+/// It is for finding and deleting objects, and has no conversion webhook.
 pub(crate) fn stored_handler(served: &HandlerTable, crd: &Object) -> Option<Arc<ResourceHandler>> {
-    let stored = versions(&crd.shared_value(), &RetirementSignal::default(), |version| version["storage"] == true).pop();
+    let stored = versions(&crd.shared_value(), &RetirementSignal::default(), None, |version| version["storage"] == true).pop();
     stored.filter(|handler| !served.any_version(&handler.group, &handler.plural).is_some_and(|served| served.is_builtin()))
 }
 
@@ -192,12 +219,18 @@ fn names(crd: &Value) -> &Value {
 }
 
 /// Builds the handlers of the versions that `is_wanted` selects. Each has the schemas of all versions.
-fn versions(crd: &Arc<Value>, retirement: &RetirementSignal, is_requested: fn(&Value) -> bool) -> Vec<Arc<ResourceHandler>> {
+fn versions(
+    crd: &Arc<Value>,
+    retirement: &RetirementSignal,
+    webhook: Option<&Arc<dyn ConversionWebhook>>,
+    is_requested: fn(&Value) -> bool,
+) -> Vec<Arc<ResourceHandler>> {
     let all = crd["spec"]["versions"].as_array().into_iter().flatten().enumerate();
     let schemas: Arc<[_]> =
         all.filter_map(|(index, version)| Some(Arc::new(Schema::new(crd.clone(), index, resource(crd, version)?)))).collect();
     let handler = |schema: &Arc<Schema>| {
-        Arc::new(ResourceHandler::custom(schema.resource.clone(), Arc::new(custom_kind(crd, schema, &schemas, retirement))))
+        let kind = custom_kind(crd, schema, &schemas, retirement, webhook.cloned());
+        Arc::new(ResourceHandler::custom(schema.resource.clone(), Arc::new(kind)))
     };
     schemas.iter().filter(|schema| is_requested(schema.version())).map(handler).collect()
 }
@@ -259,7 +292,13 @@ fn deprecation(spec: &Value, version: &Value) -> Option<String> {
     Some(format!("{group}/{old} {kind} is deprecated{}", instead.unwrap_or_default()))
 }
 
-fn custom_kind(crd: &Value, schema: &Arc<Schema>, schemas: &Arc<[Arc<Schema>]>, retirement: &RetirementSignal) -> CustomKind {
+fn custom_kind(
+    crd: &Value,
+    schema: &Arc<Schema>,
+    schemas: &Arc<[Arc<Schema>]>,
+    retirement: &RetirementSignal,
+    webhook: Option<Arc<dyn ConversionWebhook>>,
+) -> CustomKind {
     let (spec, version, resource) = (&crd["spec"], schema.version(), &schema.resource);
     // These are called JSONPaths, but upstream only splits them at dots.
     let path = |text: &str| text.strip_prefix('.').unwrap_or(text).split('.').map(str::to_owned).collect::<Vec<_>>();
@@ -273,7 +312,7 @@ fn custom_kind(crd: &Value, schema: &Arc<Schema>, schemas: &Arc<[Arc<Schema>]>, 
     CustomKind {
         schema: schema.clone(),
         schemas: schemas.clone(),
-        prunes: spec["conversion"]["strategy"] != "Webhook",
+        webhook,
         since: object_meta::text(crd, "resourceVersion").parse().unwrap_or(0),
         retirement: retirement.clone(),
         list_kind: names(crd)["listKind"].as_str().map_or_else(|| format!("{}List", resource.kind), str::to_owned),
@@ -293,7 +332,7 @@ mod tests {
     use serde_json::json;
 
     fn served(crd: Value) -> Vec<Arc<ResourceHandler>> {
-        handlers(&Arc::new(crd), &RetirementSignal::default())
+        handlers(&Arc::new(crd), &RetirementSignal::default(), None)
     }
 
     #[test]
@@ -446,7 +485,6 @@ mod tests {
         assert_eq!(handler.to_served_version(&then), now);
     }
 
-    /// With the `Webhook` strategy nothing is pruned, since the webhook is not called.
     #[test]
     fn each_version_has_its_own_fields() {
         let version = |name: &str, own: &str| {
@@ -454,20 +492,15 @@ mod tests {
             let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": fields}}});
             json!({"name": name, "served": true, "storage": name == "v1", "schema": {"openAPIV3Schema": schema}})
         };
-        let (stored, sent) = (json!({"both": "a", "old": "b"}), json!({"both": "a", "new": "c"}));
-        for (strategy, served_form, kept) in
-            [("None", json!({"both": "a"}), json!({"both": "a"})), ("Webhook", stored.clone(), sent.clone())]
-        {
-            let crd = json!({"spec": {
-                "group": "sea.example", "scope": "Namespaced", "names": {"plural": "crowns", "kind": "Crown"},
-                "conversion": {"strategy": strategy}, "versions": [version("v1", "old"), version("v2", "new")],
-            }});
-            let newer = served(crd).remove(1);
-            assert_eq!(newer.to_served_version(&crown(&stored))["spec"], served_form, "{strategy}");
-            let mut written = crown(&sent);
-            newer.custom_kind().unwrap().prune_for_storage(&mut written);
-            assert_eq!(written["spec"], kept, "{strategy}");
-        }
+        let crd = json!({"spec": {
+            "group": "sea.example", "scope": "Namespaced", "names": {"plural": "crowns", "kind": "Crown"},
+            "versions": [version("v1", "old"), version("v2", "new")],
+        }});
+        let newer = served(crd).remove(1);
+        assert_eq!(newer.to_served_version(&crown(&json!({"both": "a", "old": "b"})))["spec"], json!({"both": "a"}));
+        let mut written = crown(&json!({"both": "a", "new": "c"}));
+        newer.custom_kind().unwrap().prune_for_storage(&mut written);
+        assert_eq!(written["spec"], json!({"both": "a"}));
     }
 
     #[test]

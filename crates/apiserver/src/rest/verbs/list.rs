@@ -5,10 +5,14 @@ use crate::context::RequestContext;
 use crate::handlers::ResourceHandler;
 use crate::http::HandlerResult;
 use crate::rest::options::ListParameters;
-use crate::rest::selectors;
+use crate::rest::selectors::{self, Selection};
+use std::mem::take;
 use std::sync::Arc;
 use tricorn_meta::Status;
-use tricorn_registry::{ListOutcome, ListQuery, Registry};
+use tricorn_registry::{ListOutcome, ListQuery, Object, Predicate, Registry};
+
+/// How many objects are converted before selectors see them.
+const OBJECTS_PER_CONVERSION_STEP: usize = 1024;
 
 pub(crate) async fn serve(registry: &Registry, context: &RequestContext, handler: &Arc<ResourceHandler>) -> HandlerResult {
     match page(registry, context, handler).await? {
@@ -22,17 +26,41 @@ pub(crate) async fn serve(registry: &Registry, context: &RequestContext, handler
     }
 }
 
-/// Lists the objects that the request's namespace, selectors and paging parameters select.
+/// Lists the objects that the request's namespace, selectors and paging parameters select. They have passed the conversion stage.
 pub(super) async fn page(registry: &Registry, context: &RequestContext, handler: &Arc<ResourceHandler>) -> Result<ListOutcome, Status> {
     let parameters = ListParameters::parse(&context.query, false)?;
+    let Selection { stored, converted } = selectors::selection(context, handler)?;
     let query = ListQuery {
         namespace: Some(context.info.namespace.clone()).filter(|namespace| handler.namespaced && !namespace.is_empty()),
         version: parameters.version,
-        limit: parameters.limit,
+        // With a selector on converted objects, the registry cannot tell where the page ends.
+        limit: if converted.is_all() { parameters.limit } else { 0 },
         continuation: parameters.continuation,
-        predicate: selectors::predicate(context, handler)?,
+        predicate: stored,
     };
-    registry.list(&handler.stored, &query).await
+    let mut outcome = registry.list(&handler.stored, &query).await?;
+    if let (ListOutcome::Page(page), true) = (&mut outcome, handler.has_conversion_webhook()) {
+        page.objects = Box::pin(convert_and_select(handler, take(&mut page.objects), &converted, parameters.limit)).await?;
+        page.truncate(&handler.stored, &query, parameters.limit);
+    }
+    Ok(outcome)
+}
+
+/// Converts `stored` and returns those that match. Unless `limit` is 0, it stops early once it has more than that.
+pub(super) async fn convert_and_select(
+    handler: &ResourceHandler,
+    stored: Vec<Arc<Object>>,
+    predicate: &Predicate,
+    limit: usize,
+) -> Result<Vec<Arc<Object>>, Status> {
+    let mut selected = Vec::new();
+    let mut stored = stored.into_iter();
+    while stored.len() > 0 && (limit == 0 || selected.len() <= limit) {
+        let mut objects: Vec<_> = stored.by_ref().take(OBJECTS_PER_CONVERSION_STEP).collect();
+        handler.convert_stored(&mut objects).await?;
+        selected.extend(objects.into_iter().filter(|object| predicate.matches(object)));
+    }
+    Ok(selected)
 }
 
 #[cfg(test)]

@@ -1,18 +1,21 @@
 //! The `watch` verb.
 
+mod conversion;
 mod events;
 
+use super::list::convert_and_select;
 use crate::codec::media::{Encoding, Format};
 use crate::codec::respond;
 use crate::context::RequestContext;
 use crate::handlers::ResourceHandler;
 use crate::http::{HandlerResult, websocket};
 use crate::rest::options::ListParameters;
-use crate::rest::selectors;
+use crate::rest::selectors::{self, Selection};
 use arc_swap::ArcSwap;
 use axum::body::Body;
 use axum::extract::ws::Message;
 use bytes::Bytes;
+use conversion::EventConverter;
 use events::EventEncoder;
 use futures::future::OptionFuture;
 use futures::stream;
@@ -99,12 +102,10 @@ async fn body(
     format: Format,
 ) -> Result<Body, Status> {
     let events = EventEncoder::new(handler.clone(), format);
-    let predicate = selectors::predicate(context, handler)?;
+    let Selection { stored: predicate, converted } = selectors::selection(context, handler)?;
     let stop = watches.watching.load().child_token();
     if stop.is_cancelled() {
-        return Err(Status::service_unavailable(
-            "cannot watch: this server has no leader, is stalled or is shutting down; watch at another server",
-        ));
+        return Err(cannot_watch());
     }
     let info = &context.info;
     let namespace = Some(info.namespace.as_str()).filter(|namespace| handler.namespaced && !namespace.is_empty());
@@ -117,7 +118,7 @@ async fn body(
         let watch = watches.registry.watch(&handler.stored, namespace, parameters.version, predicate).await;
         watch.map(|watch| (Vec::new(), parameters.version.revision().unwrap_or(0), watch))
     };
-    let (initial, revision, watch) = match started {
+    let (mut initial, revision, watch) = match started {
         // Upstream reports a revision that is too old or too new as an event, and some clients relist only when they see it there.
         Err(err) if err.code() == 410 || (err.code() == 504 && parameters.initial_events == Some(true)) => {
             let mut out = Vec::new();
@@ -126,6 +127,11 @@ async fn body(
         }
         started => started?,
     };
+    let converter = handler.has_conversion_webhook().then(|| EventConverter { handler: handler.clone(), predicate: converted });
+    if let Some(EventConverter { predicate, .. }) = &converter {
+        let converting = Box::pin(convert_and_select(handler, initial, predicate, 0));
+        initial = stop.run_until_cancelled(converting).await.ok_or_else(cannot_watch)??;
+    }
     let timeout = parameters
         .timeout_seconds
         .map_or_else(|| MIN_WATCH_TIMEOUT + MIN_WATCH_TIMEOUT.mul_f64(rand::rng().random::<f64>()), Duration::from_secs);
@@ -133,6 +139,7 @@ async fn body(
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let watch_stream = WatchStream {
         watch,
+        converter,
         events,
         initial: initial.into(),
         one_by_one: websocket::is_requested(&context.headers).then(VecDeque::new),
@@ -151,6 +158,10 @@ async fn body(
         Some((Ok::<Bytes, Infallible>(bytes), watch_stream))
     });
     Ok(Body::from_stream(parts))
+}
+
+fn cannot_watch() -> Status {
+    Status::service_unavailable("cannot watch: this server has no leader, is stalled or is shutting down; watch at another server")
 }
 
 fn streamed(media: &'static str, events: Body) -> Response<Body> {
@@ -177,6 +188,8 @@ enum WatchUpdate {
 /// The state of an open watch.
 struct WatchStream {
     watch: Watch,
+    /// Set if the resource has a conversion webhook.
+    converter: Option<EventConverter>,
     events: EventEncoder,
     initial: VecDeque<Arc<Object>>,
     /// For WebSockets, which get one event at a time: the rest of the last batch.
@@ -248,6 +261,16 @@ impl WatchStream {
                         if let Some(last) = self.last_revision() {
                             let before = batch.events.iter().take_while(|event| event.object.revision() <= last);
                             batch = Arc::new(Batch::new(before.cloned().collect(), last));
+                        }
+                        if let Some(converter) = &self.converter {
+                            // The watch ends with the error, so no later event or bookmark takes the client past the events it missed.
+                            batch = tokio::select! {
+                                converted = Box::pin(converter.convert(batch)) => match converted {
+                                    Ok(converted) => converted,
+                                    Err(err) => return Some(WatchUpdate::Error(err)),
+                                },
+                                () = self.stop.as_mut() => return None,
+                            };
                         }
                         if let Some(last) = batch.events.last() {
                             // The watch may be past this revision, which the next bookmark reports.

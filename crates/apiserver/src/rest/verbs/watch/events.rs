@@ -114,7 +114,7 @@ mod tests {
         let handlers = HandlerTable::builtin(&RuntimeConfig::default());
         let event = |kind, name: &str| {
             let object = json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": name}});
-            WatchEvent { kind, object: Arc::new(Object::unstored(object).unwrap()) }
+            WatchEvent { kind, object: Arc::new(Object::unstored(object).unwrap()), previous: None }
         };
         let batch = Batch::new(vec![event(ChangeKind::Added, "a"), event(ChangeKind::Deleted, "b")], 7);
         let watch = |version, encoding, view| {

@@ -180,6 +180,7 @@ async fn a_bookmark_reports_progress_beyond_the_last_event() {
         .await
         .unwrap();
     let mut watch_stream = WatchStream {
+        converter: None,
         one_by_one: None,
         watch,
         events: EventEncoder::new(handler, Format::JSON),
