@@ -3,6 +3,7 @@
 pub(crate) mod controller;
 mod conversion;
 mod naming;
+mod rules_condition;
 
 use crate::egress::Egress;
 use crate::handlers::ResourceHandler;
@@ -98,7 +99,9 @@ impl CustomResources {
             let own = match before.remove(crd.name()) {
                 Some(old) if old.crd.revision() == crd.revision() => old,
                 Some(old) if old.crd.uid() == crd.uid() && old.crd.value()["spec"] == crd.value()["spec"] => {
-                    serve(old.retirement, old.webhook)
+                    let new = serve(old.retirement, old.webhook);
+                    new.handlers.iter().zip(&old.handlers).for_each(|(new, old)| new.reuse_rules(old));
+                    new
                 }
                 old => {
                     retired.extend(old.map(|old| (old.retirement, crd.revision())));

@@ -11,6 +11,7 @@ mod conditions;
 mod configuration;
 mod core;
 mod crd;
+mod crd_rules;
 mod cron_job;
 mod deployment;
 mod devices;
@@ -43,7 +44,7 @@ use tricorn_meta::FieldError;
 use crate::validation::{ErrorList, Field, addresses, metadata};
 
 pub use crate::validation::metadata::MAX_ANNOTATIONS_BYTES;
-pub use crd::is_protected_group;
+pub use crd::{crd_rule_errors, is_protected_group};
 pub use devices::{ADMIN_ACCESS_LABEL, admin_access_error};
 pub use pod::qos_class;
 pub use strategy::{has_generation, has_status, prepare_for_create, prepare_for_update, set_timestamps, update_generation};

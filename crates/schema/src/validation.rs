@@ -114,9 +114,12 @@ impl<'a> Field<'a> {
 
     /// Reports an `Invalid` error with this value.
     pub fn invalid(&self, detail: impl Into<String>, errors: &mut ErrorList) {
-        let reported =
-            (errors.len() < MAX_ERRORS_WITH_FULL_VALUE || fits_budget(self.value, &mut { SMALL_VALUE_BYTES })).then(|| self.value.clone());
-        errors.push(FieldError { bad_value: reported, ..FieldError::invalid(&self.path, Value::Null, detail) });
+        errors.push(FieldError { bad_value: self.value_to_report(errors), ..FieldError::invalid(&self.path, Value::Null, detail) });
+    }
+
+    /// The value to show in the next error after `errors`, unless it is too large for that.
+    pub fn value_to_report(&self, errors: &[FieldError]) -> Option<Value> {
+        (errors.len() < MAX_ERRORS_WITH_FULL_VALUE || fits_budget(self.value, &mut { SMALL_VALUE_BYTES })).then(|| self.value.clone())
     }
 
     /// Reports an `Invalid` error with another value than the field's.

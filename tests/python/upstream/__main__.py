@@ -15,6 +15,7 @@ import admission
 import chain
 import chance
 import courses
+import crd_rules
 import definitions
 import discovery
 import fields
@@ -50,7 +51,7 @@ def compared(name, ask):
 
 
 counts, met = collections.Counter(), set()
-areas = (itself, discovery, chain, verbs, definitions, stories, courses, admission, trust, running, sockets, habits, published, fields, chance)
+areas = (itself, discovery, chain, verbs, definitions, crd_rules, stories, courses, admission, trust, running, sockets, habits, published, fields, chance)
 chosen = os.environ.get("AREAS", "").split()
 for area in (area for area in areas if area.__name__ in chosen or not chosen):
     for name, ask in area.questions(servers):

@@ -1,7 +1,8 @@
-//! The CRD controller: accepts names, establishes CRDs, and deletes the objects of terminating ones.
+//! The CRD controller: accepts names, establishes CRDs, reports invalid rules, and deletes the objects of terminating ones.
 
 use super::CustomResources;
 use super::naming::{CrdNaming, NamingResult, resolve_names};
+use super::rules_condition::RulesCondition;
 use crate::handlers::custom::crd::{CLEANUP_FINALIZER, ESTABLISHED, TERMINATING, condition, crd_resource, holds};
 use crate::handlers::custom::stored_handler;
 use crate::handlers::{ResourceHandler, Target};
@@ -51,12 +52,12 @@ async fn run_reconciler<L>(pipeline: &WritePipeline, leadership: &mut watch::Rec
     let stored = crd_resource();
     let (mut all, _, mut changes) = pipeline.storage.registry.watch_list(&stored, None, Freshness::Any, Predicate::all()).await?;
     let cache = pipeline.storage.registry.cache(&stored);
-    let mut failing = HashSet::new();
+    let (mut failing, mut rules) = (HashSet::new(), RulesCondition::default());
     loop {
         let results = resolve_names(&all);
         loop {
             let leading = is_leader(&leadership.borrow_and_update());
-            let done = reconcile(pipeline, &results, leading, &mut failing).await;
+            let done = reconcile(pipeline, &results, leading, &mut failing, &mut rules).await;
             tokio::select! {
                 changed = next_change(&mut changes) => {
                     changed?;
@@ -76,10 +77,16 @@ async fn next_change(changes: &mut Watch) -> Result<(), Status> {
     Ok(())
 }
 
-/// Establishes new CRDs, then finalizes terminating ones. One CRD's failure does not block the others. Returns whether all are done.
+/// Establishes new CRDs, finalizes terminating ones, and reports invalid rules. One CRD's failure does not block the others. Returns whether all are done.
 ///
 /// `failing` holds the CRDs whose last attempt failed, so that only the first failure and the recovery are logged.
-async fn reconcile(pipeline: &WritePipeline, results: &[CrdNaming<'_>], is_leader: bool, failing: &mut HashSet<String>) -> bool {
+async fn reconcile(
+    pipeline: &WritePipeline,
+    results: &[CrdNaming<'_>],
+    is_leader: bool,
+    failing: &mut HashSet<String>,
+    rules: &mut RulesCondition,
+) -> bool {
     let (terminating, live): (Vec<_>, Vec<_>) = results.iter().partition(|(crd, _)| object_meta::is_terminating(crd.value()));
     let failed_before = std::mem::take(failing);
     let mut report = |crd: &Object, result: Result<bool, Status>| {
@@ -92,12 +99,18 @@ async fn reconcile(pipeline: &WritePipeline, results: &[CrdNaming<'_>], is_leade
         result.unwrap_or(false)
     };
     let mut done = true;
-    for (crd, naming_result) in live {
+    for (crd, naming_result) in &live {
         done &= report(crd, establish(pipeline, crd, naming_result).await.map(|()| true));
     }
     // Only the leader deletes custom objects.
     for (crd, _) in terminating.into_iter().filter(|_| is_leader) {
         done &= report(crd, finalize(pipeline, crd).await);
+    }
+    // Last, and only on the leader, because it compiles the rules of each CRD once.
+    if is_leader {
+        for (crd, status) in rules.changed_statuses(live.iter().map(|(crd, _)| *crd).collect()).await {
+            done &= report(crd, write_status(pipeline, crd, &status).await.map(|()| true));
+        }
     }
     done
 }

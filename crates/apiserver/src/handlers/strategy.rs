@@ -2,10 +2,12 @@
 
 use super::{ResourceHandler, Source, pod_subresources};
 use crate::blocking;
+use crate::context::RequestContext;
 use crate::object_meta;
 use serde_json::{Value, json};
 use tricorn_meta::{FieldError, Timestamp};
 use tricorn_schema::TypeMismatch;
+use tricorn_schema::custom::skipped_rules_error;
 
 impl ResourceHandler {
     /// Removes unknown fields and returns their paths.
@@ -160,6 +162,27 @@ impl ResourceHandler {
             Source::Custom(kind) => kind.is_without_large_patterns(),
         };
         if is_cheap { validate() } else { blocking::run_exclusive(validate).await }
+    }
+
+    /// Evaluates the CEL rules of a custom resource, and adds their errors to those of the other validation.
+    pub(crate) async fn check_rules(&self, context: &RequestContext, new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+        let Some((rules, schema)) = self.custom_kind().and_then(|kind| Some((kind.schema.rules()?, kind.schema.written()))) else { return };
+        if let Some(skipped) = skipped_rules_error(errors) {
+            return errors.push(skipped);
+        }
+        let outcome = match rules.validate_if_quick(schema, new, old) {
+            Some(outcome) => outcome,
+            None => Box::pin(blocking::run_limited(|| rules.validate(schema, new, old))).await,
+        };
+        outcome.ratcheted.iter().for_each(|error| context.warn(error.to_string()));
+        errors.extend(outcome.errors);
+    }
+
+    /// Takes over the compiled CEL rules of the handler that served this version of the same CRD generation.
+    pub(crate) fn reuse_rules(&self, previous: &Self) {
+        if let Some((kind, previous)) = self.custom_kind().zip(previous.custom_kind()) {
+            kind.schema.reuse_rules(&previous.schema);
+        }
     }
 
     /// Whether an update may omit `resourceVersion`.

@@ -251,6 +251,7 @@ impl WritePipeline {
             Some(old) => handler.validate_update(&new, old, subresource),
         };
         let mut errors = handler.run_validation(validate).await;
+        handler.check_rules(context, &new, stored, &mut errors).await;
         errors.extend(self.admission.check_admin_access(target, stored, &new).await?);
         if !errors.is_empty() {
             return Err(invalid(target, errors));

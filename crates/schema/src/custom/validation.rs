@@ -1,4 +1,6 @@
-//! Validates custom resources against their OpenAPI schema, with the messages of upstream's kube-openapi. CEL rules are not evaluated.
+//! Validates custom resources against their OpenAPI schema, with the messages of upstream's kube-openapi.
+
+use std::cmp::Reverse;
 
 use serde_json::Value;
 use tricorn_meta::{FieldError, FieldPath};
@@ -148,7 +150,7 @@ impl<'a> SchemaValidator<'a> {
             let results: Vec<_> = any.iter().map(errors_for).collect();
             if results.iter().all(|found| !found.is_empty()) {
                 reject(format!("{path_text:?} must validate at least one schema (anyOf)"));
-                errors.extend(results.into_iter().min_by_key(Vec::len).unwrap_or_default());
+                errors.extend(closest_branch_errors(any, results, value));
             }
         }
         let mut reject = |message: String| errors.push(FieldError::invalid(path, value.clone(), message));
@@ -159,7 +161,7 @@ impl<'a> SchemaValidator<'a> {
                 1 => {}
                 0 => {
                     reject(format!("{path_text:?} must validate one and only one schema (oneOf). Found none valid"));
-                    errors.extend(results.into_iter().min_by_key(Vec::len).unwrap_or_default());
+                    errors.extend(closest_branch_errors(one, results, value));
                 }
                 several => {
                     reject(format!("{path_text:?} must validate one and only one schema (oneOf). Found {several} valid alternatives"));
@@ -176,6 +178,21 @@ impl<'a> SchemaValidator<'a> {
             errors.push(FieldError::invalid(path, value.clone(), format!("{path_text:?} must not validate the schema (not)")));
         }
     }
+}
+
+/// Of the errors of all branches, those of the first branch that says the most about `value`.
+fn closest_branch_errors(branches: &[Value], errors: Vec<Vec<FieldError>>, value: &Value) -> Vec<FieldError> {
+    let closest = branches.iter().zip(errors).min_by_key(|(branch, _)| Reverse(count_applicable_schemas(branch, value)));
+    closest.map(|(_, errors)| errors).unwrap_or_default()
+}
+
+/// The number of pairs of a nested schema and a part of `value` that it applies to.
+fn count_applicable_schemas(schema: &Value, value: &Value) -> usize {
+    let branches = |key: &str| schema[key].as_array().into_iter().flatten().map(|branch| count_applicable_schemas(branch, value));
+    let properties = schema["properties"].as_object().into_iter().flatten().filter_map(|(name, of)| Some((of, value.get(name)?)));
+    let items = schema.get("items").into_iter().flat_map(|of| value.as_array().into_iter().flatten().map(move |item| (of, item)));
+    let parts = properties.chain(items).map(|(of, part)| count_applicable_schemas(of, part));
+    1 + parts.chain(branches("allOf")).chain(branches("anyOf").max()).chain(branches("oneOf").max()).sum::<usize>()
 }
 
 /// The expected type, if `value` has another one.

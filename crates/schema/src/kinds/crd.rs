@@ -1,14 +1,13 @@
 //! Validation of CustomResourceDefinitions.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 use tricorn_meta::json::{list, set};
 use tricorn_meta::{FieldError, names};
 
-use super::{structural, webhook};
-use crate::custom::has_defaults;
-use crate::custom::pattern_budget;
+use super::{crd_rules, structural, webhook};
+use crate::custom::{field_path, has_defaults, pattern_budget};
 use crate::validation::{ErrorList, Field, metadata};
 
 /// Validates a new CRD.
@@ -16,6 +15,7 @@ pub(super) fn validate_create(object: &Field<'_>, errors: &mut ErrorList) {
     let expected = format!("{}.{}", object.at("spec.names.plural").text(), object.at("spec.group").text());
     metadata::validate_derived_name(object, |name| name == expected, "must be spec.names.plural+\".\"+spec.group", errors);
     validate(object, errors);
+    validate_rules(object, &[], errors);
     validate_api_approval(object, errors);
 }
 
@@ -78,13 +78,40 @@ fn validate_api_approval(object: &Field<'_>, errors: &mut ErrorList) {
     }
 }
 
+/// Whether a field is equal in all versions. Upstream's internal type hoists such fields, and reports their errors once, at the top level.
+fn is_common(versions: &Field<'_>, key: &str) -> bool {
+    versions.items().skip(1).all(|version| version.value[key] == versions.value[0][key])
+}
+
+/// The errors for which the CEL rules of a stored CRD would be refused today. This compiles the rules.
+pub fn crd_rule_errors(crd: &Value) -> Vec<FieldError> {
+    let mut errors = ErrorList::new();
+    validate_rules(&Field::root(crd), &[], &mut errors);
+    errors
+}
+
+/// Validates the CEL rules of each version whose schema is not the same in `old_versions`. `errors` has the CRD's other errors.
+///
+/// An unchanged schema is exempt, so that a CRD that was stored with an expensive or wrong rule can still be labeled and deleted.
+fn validate_rules(object: &Field<'_>, old_versions: &[Value], errors: &mut ErrorList) {
+    let versions = object.at("spec.versions");
+    let is_hoisted = is_common(&versions, "schema");
+    let old_schemas: HashMap<_, _> = old_versions.iter().map(|old| (old["name"].as_str(), &old["schema"])).collect();
+    for version in versions.items().take(if is_hoisted { 1 } else { usize::MAX }) {
+        let schema = version.get("schema");
+        if old_schemas.get(&version.value["name"].as_str()) != Some(&schema.value) {
+            let schema = if is_hoisted { schema.with_path("spec.validation".into()) } else { schema };
+            crd_rules::validate(&schema.get("openAPIV3Schema"), errors);
+        }
+    }
+}
+
 fn validate_versions(spec: &Field<'_>, errors: &mut ErrorList) {
     let versions = spec.get("versions");
     let mut seen = HashSet::new();
     let (mut stored, mut has_duplicates) = (0, false);
-    // Upstream's internal type hoists fields that are equal in all versions, and reports their errors once, at the top level.
     let mut common_keys = vec!["schema", "subresources", "additionalPrinterColumns", "selectableFields"];
-    common_keys.retain(|key| versions.items().all(|version| version.value[*key] == versions.value[0][*key]));
+    common_keys.retain(|key| is_common(&versions, key));
     let has_status = |version: &Field<'_>| version.at("subresources.status").is_set();
     let patterns_fit = pattern_budget::fits_crd_budget(versions.value);
     let any_has_status = versions.items().any(|version| has_status(&version));
@@ -225,8 +252,8 @@ fn validate_selectable_fields(list: &Field<'_>, schema: &Field<'_>, errors: &mut
         if !path.require(errors) {
             continue;
         }
-        let kind = match field_type(schema.value, path.text()) {
-            Ok(kind) => kind,
+        let kind = match field_path::resolve(schema.value, path.text(), false) {
+            Ok((_, field)) => field["type"].as_str().unwrap_or_default(),
             Err(why) => {
                 path.invalid(format!("is an invalid path: {why}"), errors);
                 continue;
@@ -245,35 +272,6 @@ fn validate_selectable_fields(list: &Field<'_>, schema: &Field<'_>, errors: &mut
     if seen.len() > FIELDS_MAX {
         errors.push(FieldError::too_many(&list.path, seen.len(), FIELDS_MAX));
     }
-}
-
-/// The schema type of the field at `path`, or why the path is invalid.
-fn field_type<'a>(schema: &'a Value, path: &str) -> Result<&'a str, String> {
-    let (mut schema, mut rest) = (schema, path);
-    while !rest.is_empty() {
-        let Some(after) = rest.strip_prefix('.') else {
-            return Err(match split_token(rest).0 {
-                "[" => "array notation is not allowed".to_owned(),
-                other => format!("expected [ or . but got: {other}"),
-            });
-        };
-        if after.is_empty() {
-            return Err("unexpected end of JSON path".to_owned());
-        }
-        let (name, next) = split_token(after);
-        let field = match schema.get("properties") {
-            Some(fields) => fields.get(name),
-            None => schema.get("additionalProperties"),
-        };
-        schema = field.ok_or("does not refer to a valid field")?;
-        rest = next;
-    }
-    Ok(schema["type"].as_str().unwrap_or_default())
-}
-
-/// Splits off the first token of a JSONPath: a name or a delimiter.
-fn split_token(path: &str) -> (&str, &str) {
-    path.split_at(path.find(['.', '[', ']']).map_or(path.len(), |end| end.max(1)))
 }
 
 /// Validates `spec.names` or `status.acceptedNames`.
@@ -343,7 +341,7 @@ fn validate_stored_versions(object: &Field<'_>, spec: &Field<'_>, errors: &mut E
     }
 }
 
-/// Validates immutable fields.
+/// Validates immutable fields, and the rules of changed schemas.
 pub(super) fn validate_update(object: &Field<'_>, old_object: &Field<'_>, errors: &mut ErrorList) {
     let (new_spec, old_spec) = (object.get("spec"), old_object.get("spec"));
     let established =
@@ -354,6 +352,7 @@ pub(super) fn validate_update(object: &Field<'_>, old_object: &Field<'_>, errors
     }
     new_spec.get("group").check_immutable(&old_spec.get("group"), errors);
     new_spec.at("names.plural").check_immutable(&old_spec.at("names.plural"), errors);
+    validate_rules(object, list(old_object.value, "spec.versions"), errors);
     // The approval annotation cannot be removed either.
     validate_api_approval(object, errors);
 }

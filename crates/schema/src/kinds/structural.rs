@@ -179,7 +179,6 @@ fn validate_node(schema: &Field<'_>, errors: &mut ErrorList) {
     } else if kind.text() == "array" {
         items.required("must be specified", errors);
     }
-    validate_cel(&schema.get("x-kubernetes-validations"), errors);
     validate_combinators(schema, true, errors);
 }
 
@@ -210,7 +209,7 @@ fn validate_combinators(schema: &Field<'_>, any_type: bool, errors: &mut ErrorLi
 fn validate_combinator_branch(schema: &Field<'_>, typed: bool, any_type: bool, errors: &mut ErrorList) {
     const UNDEFINED: &str = "must be undefined to be structural";
     forbid_unsupported_keywords(schema, errors);
-    for key in ["title", "description"] {
+    for key in ["title", "description", "x-kubernetes-validations"] {
         if !schema.get(key).is_empty() {
             schema.get(key).forbidden("must be empty to be structural", errors);
         }
@@ -344,24 +343,5 @@ fn validate_list_items(schema: &Field<'_>, errors: &mut ErrorList) {
             let message = "this property is in x-kubernetes-list-map-keys, so it cannot be nullable";
             property.get("nullable").forbidden(message, errors);
         }
-    }
-}
-
-/// Validates the form of `x-kubernetes-validations`. The CEL expressions are not compiled here.
-fn validate_cel(list: &Field<'_>, errors: &mut ErrorList) {
-    for item in list.items() {
-        let (rule, message, reason) = (item.get("rule"), item.get("message"), item.get("reason"));
-        let text = rule.text().trim();
-        if text.is_empty() {
-            rule.required("rule is not specified", errors);
-        }
-        if !message.is_empty() && message.text().trim().is_empty() {
-            message.invalid("message must be non-empty if specified", errors);
-        } else if message.text().contains(['\n', '\r']) {
-            message.invalid("message must not contain line breaks", errors);
-        } else if message.is_empty() && text.contains(['\n', '\r']) {
-            message.required("message must be specified if rule contains line breaks", errors);
-        }
-        reason.check_one_of_if_set(&["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"], errors);
     }
 }

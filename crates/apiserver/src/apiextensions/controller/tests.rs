@@ -294,3 +294,79 @@ async fn custom_resources_get_503_before_the_first_sync() {
     new.server.storage.registry.shutdown().await;
     fixture.stop().await;
 }
+
+/// The Crown CRD, whose field `pearls` is a list of numbers with this rule.
+fn with_rule(rule: &str) -> Value {
+    let pearls = json!({"type": "array", "maxItems": 1000, "items": {"type": "integer"}, "x-kubernetes-validations": [{"rule": rule}]});
+    let mut crd = definition("crowns", "Crown");
+    crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"] = json!({"pearls": pearls});
+    crd
+}
+
+fn crown_with_pearls(name: &str, count: usize) -> Value {
+    json!({"kind": "Crown", "metadata": {"name": name}, "pearls": vec![1; count]})
+}
+
+impl Fixture {
+    /// Waits until the handlers reflect the current CRDs.
+    async fn wait_for_handlers(&self) {
+        let revision = self.api.server.storage.registry.revision(&crd_resource(), Freshness::Latest).await.unwrap();
+        within(self.api.server.custom_resources.revision.subscribe().wait_for(|at| (revision..i64::MAX).contains(at))).await.unwrap();
+    }
+
+    async fn set_rule(&self, rule: &str) -> u16 {
+        let (code, _) = self.api.patch(&format!("{DEFINITIONS}/crowns.sea.example"), &json!({"spec": with_rule(rule)["spec"]})).await;
+        self.wait_for_handlers().await;
+        code
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rules_refuse_objects_ratchet_and_stop_at_their_cost_limit() {
+    let fixture = Fixture::start(true).await;
+    let api = &fixture.api;
+    api.create(DEFINITIONS, &with_rule("self.all(a, self.all(b, a == b))")).await;
+    fixture.wait_for_handlers().await;
+    // Too expensive to evaluate inline, but within the limit.
+    api.create(CROWNS, &crown_with_pearls("a", 100)).await;
+    let (code, refusal) = api.post(CROWNS, &crown_with_pearls("b", 1000)).await;
+    assert!(code == 422 && refusal["message"].as_str().unwrap().contains("call cost exceeds limit"), "{refusal}");
+
+    assert_eq!(fixture.set_rule("self.size() < 3").await, 200);
+    let patch = http::Request::patch(format!("{CROWNS}/a")).header("content-type", "application/merge-patch+json");
+    let response = api.request(patch, json!({"metadata": {"labels": {"a": "b"}}}).to_string()).await;
+    assert_eq!(response.status(), 200);
+    assert_eq!(response.headers()["warning"], "299 - \"pearls: Invalid value: failed rule: self.size() < 3\"");
+    assert_eq!(api.patch(&format!("{CROWNS}/a"), &json!({"pearls": [1, 2, 3]})).await.0, 422);
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stored_rule_that_does_not_compile_is_reported_and_fails_closed() {
+    let fixture = Fixture::start(true).await;
+    let (api, name) = (&fixture.api, "crowns.sea.example");
+    api.create(DEFINITIONS, &with_rule("true")).await;
+    fixture.wait_for_handlers().await;
+    api.create(CROWNS, &crown_with_pearls("a", 1)).await;
+    assert_eq!(fixture.set_rule("self.wrong").await, 422);
+    let store_unchecked = |current: Arc<Object>| async move {
+        let mut crd = current.value().clone();
+        crd["spec"]["versions"] = with_rule("self.wrong")["spec"]["versions"].take();
+        crd["metadata"]["generation"] = json!(2);
+        Ok(UpdateAction::Put(crd))
+    };
+    api.server.storage.registry.guaranteed_update(&crd_resource(), "", name, WriteOptions::default(), store_unchecked).await.unwrap();
+
+    let is_reported = |all: &[Arc<Object>]| holds(all[0].value(), super::super::rules_condition::INVALID_RULES);
+    fixture.wait_for_crds(is_reported).await;
+    fixture.wait_for_handlers().await;
+    assert_eq!(api.get(&format!("{CROWNS}/a"), "").await.0, 200);
+    let (code, refusal) = api.post(CROWNS, &crown_with_pearls("b", 1)).await;
+    assert!(code == 422 && refusal["message"].as_str().unwrap().contains("rule compile error: compilation failed"), "{refusal}");
+    assert_eq!(api.patch(&format!("{DEFINITIONS}/{name}"), &json!({"metadata": {"labels": {"a": "b"}}})).await.0, 200);
+
+    assert_eq!(fixture.set_rule("self.size() > 0").await, 200);
+    fixture.wait_for_crds(|all| !is_reported(all)).await;
+    api.create(CROWNS, &crown_with_pearls("b", 1)).await;
+    fixture.stop().await;
+}

@@ -21,7 +21,7 @@ pub(crate) const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list"
 
 /// One version of a custom resource.
 pub(crate) struct CustomKind {
-    schema: Arc<Schema>,
+    pub(in crate::handlers) schema: Arc<Schema>,
     /// The schemas of all versions, served or not.
     schemas: Arc<[Arc<Schema>]>,
     /// With the `Webhook` strategy, what converts between the versions.

@@ -4,6 +4,7 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use std::sync::{Arc, LazyLock, OnceLock};
 use tricorn_meta::{FieldError, gvk};
+use tricorn_schema::custom::Rules;
 use tricorn_schema::{Definitions, Resource, RootSchema, SchemaNode, custom, openapi};
 
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
@@ -23,13 +24,14 @@ pub(super) fn metadata_description(field: &str) -> &'static str {
 }
 
 /// The schema of one version.
-pub(super) struct Schema {
+pub(in crate::handlers) struct Schema {
     /// The CRD, shared with the watch cache. `index` is this version's position in `spec.versions`.
     crd: Arc<Value>,
     index: usize,
     pub resource: Resource,
     has_defaults: OnceLock<bool>,
     has_large_patterns: OnceLock<bool>,
+    rules: OnceLock<Option<Arc<Rules>>>,
     types: OnceLock<RootSchema>,
     hash: OnceLock<String>,
 }
@@ -42,6 +44,7 @@ impl Schema {
             resource,
             has_defaults: OnceLock::new(),
             has_large_patterns: OnceLock::new(),
+            rules: OnceLock::new(),
             types: OnceLock::new(),
             hash: OnceLock::new(),
         }
@@ -66,15 +69,30 @@ impl Schema {
         *self.has_defaults.get_or_init(|| custom::has_defaults(self.written()))
     }
 
-    /// Returns `false` until the first validation has inspected the patterns.
+    /// Returns `false` until the first validation has inspected the patterns and compiled the rules.
     pub fn is_without_large_patterns(&self) -> bool {
         self.has_large_patterns.get() == Some(&false)
     }
 
     /// Appends the schema violations of a new object, or of an update of `old`.
     pub fn check(&self, new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
-        self.has_large_patterns.get_or_init(|| custom::has_large_patterns(self.written()));
+        self.has_large_patterns.get_or_init(|| {
+            self.rules();
+            custom::has_large_patterns(self.written())
+        });
         custom::SchemaValidator::new(self.written()).check_object(new, old, errors);
+    }
+
+    /// The CEL rules, if the schema has any. The first call compiles them.
+    pub fn rules(&self) -> Option<&Rules> {
+        self.rules.get_or_init(|| Rules::compile(self.written()).map(Arc::new)).as_deref()
+    }
+
+    /// Takes over the compiled rules of an equal schema.
+    pub fn reuse_rules(&self, equal: &Self) {
+        if let Some(rules) = equal.rules.get() {
+            self.rules.get_or_init(|| rules.clone());
+        }
     }
 
     /// The type of objects, for pruning and merging.

@@ -49,6 +49,11 @@ fn error_messages_match_upstream() {
             json!(3),
             "spec: Invalid value: 3: \"spec\" must validate one and only one schema (oneOf). Found 2 valid alternatives",
         ),
+        (
+            json!({"oneOf": [{"required": ["b"]}, {"properties": {"a": {"anyOf": [{"format": "ipv4"}, {"format": "ipv6"}]}}}]}),
+            json!({"a": "x"}),
+            "spec.a: Invalid value: \"x\": spec.a in body must be of type ipv4",
+        ),
         (json!({"allOf": [{"minimum": 5}]}), json!(3), "spec: Invalid value: 3: \"spec\" must validate all the schemas (allOf)"),
         (json!({"not": {"enum": [3]}}), json!(3), "spec: Invalid value: 3: \"spec\" must not validate the schema (not)"),
         (json!({"x-kubernetes-list-type": "set"}), json!(["a", "a"]), "spec[1]: Duplicate value: \"a\""),

@@ -377,3 +377,52 @@ fn the_patterns_of_all_versions_have_one_limit() {
     };
     assert_eq!([is_refused(3, false), is_refused(100, false), is_refused(100, true)], [false, true, false]);
 }
+
+/// A fixture for CRDs, and a function that makes the patch for one whose `spec` has a schema.
+fn crd_with_spec() -> (Fixture, fn(Value) -> Value) {
+    let spec = json!({"group": "example.com", "scope": "Namespaced", "names": {"plural": "toys", "kind": "Toy"}});
+    let good = json!({"metadata": {"name": "toys.example.com"}, "spec": spec});
+    let with_spec = |spec: Value| {
+        let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}});
+        json!({"spec": {"versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]}})
+    };
+    (Fixture::new("apiextensions.k8s.io", "CustomResourceDefinition", false, good), with_spec)
+}
+
+fn number_list(max_items: u32, rule: &str) -> Value {
+    json!({"type": "array", "maxItems": max_items, "items": {"type": "integer"}, "x-kubernetes-validations": [{"rule": rule}]})
+}
+
+const QUADRATIC: &str = "self.all(a, self.all(b, a == b))";
+
+#[test]
+fn crd_rules_are_compiled_and_their_cost_is_limited() {
+    let (toys, with_spec) = crd_with_spec();
+    let number = |rule: Value| json!({"type": "integer", "x-kubernetes-validations": [rule]});
+    toys.accepts(&[with_spec(number_list(100, QUADRATIC)), with_spec(number(json!({"rule": "self >= oldSelf"})))]);
+    for (spec, expected) in [
+        (number(json!({"rule": "self > 'a'"})), "compilation failed: ERROR: <input>:1:6: found no matching overload"),
+        (number(json!({"rule": "self"})), "cel expression must evaluate to a bool"),
+        (number(json!({"rule": "true", "messageExpression": "self"})), "messageExpression must evaluate to a string"),
+        (number(json!({"rule": "true", "fieldPath": ".a"})), "fieldPath: Invalid value: \".a\": must be a valid path"),
+        (number(json!({"rule": "true", "optionalOldSelf": true})), "may not be set if oldSelf is not used in rule"),
+        (merged(number(json!({"rule": "self > 1"})), &json!({"default": 1})), "default: Invalid value: 1: failed rule: self > 1"),
+        (json!({"type": "array", "items": number(json!({"rule": "self == oldSelf"}))}), "oldSelf cannot be used on the uncorrelatable"),
+        (json!({"type": "integer", "allOf": [{"x-kubernetes-validations": [{"rule": "true"}]}]}), "must be empty to be structural"),
+        (number_list(2000, QUADRATIC), "rule: Forbidden: estimated rule cost exceeds budget by factor of 2.0x"),
+        (json!({"type": "array", "items": number_list(100, QUADRATIC)}), "total for entire OpenAPIv3 schema exceeds budget"),
+    ] {
+        let found = toys.create_errors(&with_spec(spec));
+        assert!(found.iter().any(|text| text.contains(expected)), "expected: {expected}\n{found:#?}");
+    }
+}
+
+#[test]
+fn only_an_unchanged_schema_keeps_a_wrong_or_expensive_rule() {
+    let (toys, with_spec) = crd_with_spec();
+    for spec in [number_list(2000, QUADRATIC), number_list(1, "wrong")] {
+        let (stored, changed) = (with_spec(spec.clone()), with_spec(merged(spec, &json!({"description": "new"}))));
+        assert_eq!(toys.update_errors(&stored, &json!({"metadata": {"labels": {"a": "b"}}}), None), Vec::<String>::new());
+        assert_eq!(toys.update_errors(&stored, &changed, None).len(), 1);
+    }
+}
