@@ -1,41 +1,44 @@
 //! The admission chain, which runs the plugins in order.
 
+use std::time::{Duration, Instant};
+
 use tricorn_meta::Status;
 
 use crate::plugins::{self, Charges, NamespaceLifecycle, ResourceQuota};
-use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin};
+use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin, PluginSelection};
 
 /// Texts for `Warning` headers.
 pub type Warnings = Vec<String>;
+
+/// The two phases of admission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// May change the object.
+    Mutating,
+    /// Sees the object as it will be stored.
+    Validating,
+}
+
+/// Is told of each run of a plugin: its name, the phase, the operation, whether it rejected the request, and how long it took.
+type Observer = Box<dyn Fn(&'static str, Phase, Operation, bool, Duration) + Send + Sync>;
 
 /// The admission chain.
 pub struct Chain {
     plugins: Vec<Box<dyn Plugin>>,
     quota: Option<ResourceQuota>,
+    observer: Observer,
 }
 
 impl Chain {
-    /// A chain without plugins.
-    pub fn empty() -> Self {
-        Self { plugins: Vec::new(), quota: None }
+    /// The selected plugins, in upstream's order. `observer` is for metrics.
+    pub fn new(selection: &PluginSelection, observer: Observer) -> Self {
+        let plugins = plugins::all().into_iter().filter(|plugin| selection.is_enabled(plugin.name())).collect();
+        Self { plugins, quota: selection.is_enabled(ResourceQuota::NAME).then(ResourceQuota::default), observer }
     }
 
-    /// The plugins that upstream enables by default, in upstream's order.
+    /// The plugins that are enabled by default.
     pub fn builtin() -> Self {
-        Self { plugins: plugins::default_plugins(), quota: Some(ResourceQuota::default()) }
-    }
-
-    /// Appends a plugin.
-    pub fn with_plugin(mut self, plugin: Box<dyn Plugin>) -> Self {
-        self.plugins.push(plugin);
-        self
-    }
-
-    /// Removes the named plugins, like kube-apiserver's `--disable-admission-plugins`.
-    pub fn without(mut self, names: &[&str]) -> Self {
-        self.plugins.retain(|p| !names.contains(&p.name()));
-        self.quota = self.quota.filter(|_| !names.contains(&ResourceQuota::NAME));
-        self
+        Self::new(&PluginSelection::default(), Box::new(|_, _, _, _, _| {}))
     }
 
     /// Names of the plugins, in order.
@@ -47,7 +50,10 @@ impl Chain {
     pub async fn mutate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         for plugin in &self.plugins {
             if plugin.mutates(request) {
-                plugin.mutate(request, cluster).await?;
+                let start = Instant::now();
+                let result = plugin.mutate(request, cluster).await;
+                (self.observer)(plugin.name(), Phase::Mutating, request.operation, result.is_err(), start.elapsed());
+                result?;
             }
         }
         Ok(())
@@ -57,7 +63,10 @@ impl Chain {
     pub async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         for plugin in &self.plugins {
             if plugin.validates(request) {
-                plugin.validate(request, cluster).await?;
+                let start = Instant::now();
+                let result = plugin.validate(request, cluster).await;
+                (self.observer)(plugin.name(), Phase::Validating, request.operation, result.is_err(), start.elapsed());
+                result?;
             }
         }
         Ok(())

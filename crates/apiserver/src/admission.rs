@@ -1,21 +1,27 @@
 //! Dynamic admission: the webhooks and policies that are configured through the API. They run after the built-in plugins of each phase.
-#![allow(dead_code, unused_imports)]
 
 mod configurations;
 mod dispatch;
+mod metrics;
+mod webhook;
 
 pub(crate) use configurations::Configurations;
 pub(crate) use dispatch::Dispatch;
+pub(crate) use metrics::AdmissionMetrics;
 
 use crate::context::RequestContext;
+use crate::egress::Egress;
+use crate::handlers::ResourceHandler;
 use crate::storage::Storage;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use serde_json::Value;
 use std::sync::Arc;
-use tricorn_admission::{AdmissionAttributes, Chain, ClusterReader, Reinvocation};
+use std::time::Instant;
+use tricorn_admission::{AdmissionAttributes, Chain, ClusterReader, Phase, PluginSelection, Reinvocation};
 use tricorn_meta::Status;
+use webhook::{MutatingWebhooks, ValidatingWebhooks};
 
 /// The group of webhook configurations, policies and bindings. They are exempt from dynamic admission, so a broken one can be repaired.
 const CONFIGURATION_GROUP: &str = "admissionregistration.k8s.io";
@@ -39,6 +45,7 @@ pub(crate) trait DynamicPlugin: Send + Sync {
 /// The dynamic plugins of both phases, in upstream's order.
 pub(crate) struct DynamicAdmission {
     storage: Arc<Storage>,
+    pub metrics: Arc<AdmissionMetrics>,
     mutating: Vec<Box<dyn DynamicPlugin>>,
     validating: Vec<Box<dyn DynamicPlugin>>,
 }
@@ -52,11 +59,14 @@ struct Progress {
 }
 
 impl DynamicAdmission {
-    pub(crate) fn new(storage: Arc<Storage>) -> Self {
+    pub(crate) fn new(storage: Arc<Storage>, egress: &Arc<Egress>, selection: &PluginSelection) -> Self {
         // Policies come before webhooks.
-        let mutating: Vec<Box<dyn DynamicPlugin>> = vec![];
-        let validating: Vec<Box<dyn DynamicPlugin>> = vec![];
-        Self { storage, mutating, validating }
+        let mut mutating: Vec<Box<dyn DynamicPlugin>> = vec![Box::new(MutatingWebhooks::new(&storage.registry, egress))];
+        let mut validating: Vec<Box<dyn DynamicPlugin>> = vec![Box::new(ValidatingWebhooks::new(&storage.registry, egress))];
+        for plugins in [&mut mutating, &mut validating] {
+            plugins.retain(|plugin| selection.is_enabled(plugin.name()));
+        }
+        Self { storage, metrics: Arc::new(AdmissionMetrics::new()), mutating, validating }
     }
 
     /// Whether any mutating policy or webhook may apply to the request.
@@ -73,32 +83,33 @@ impl DynamicAdmission {
     pub(crate) fn mutate<'a>(
         &'a self,
         context: &'a RequestContext,
+        handler: &'a ResourceHandler,
         request: &'a mut AdmissionAttributes<'_>,
         chain: &'a Chain,
         cluster: &'a dyn ClusterReader,
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
             let mut progress: Vec<Progress> = self.mutating.iter().map(|_| Progress::default()).collect();
-            self.mutate_once(Dispatch::new(&self.storage, context, request, cluster), &mut progress).await?;
+            self.mutate_once(Dispatch::new(self, context, handler, request, cluster), &mut progress).await?;
             if !progress.iter().any(|progress| progress.reinvocation.has_changed()) {
                 return Ok(());
             }
             progress.iter_mut().for_each(|progress| progress.reinvocation.start_second_round());
             chain.mutate(request, cluster).await?;
-            self.mutate_once(Dispatch::new(&self.storage, context, request, cluster), &mut progress).await
+            self.mutate_once(Dispatch::new(self, context, handler, request, cluster), &mut progress).await
         })
     }
 
     async fn mutate_once(&self, mut dispatch: Dispatch<'_, '_>, progress: &mut [Progress]) -> Result<(), Status> {
         for (plugin, Progress { reinvocation, output }) in self.mutating.iter().zip(progress).filter(|(plugin, _)| !plugin.is_idle()) {
-            dispatch.normalize();
-            if output.take().is_some_and(|output| !tricorn_meta::json::equal(&output, dispatch.request().new_object())) {
+            dispatch.object_may_have_changed();
+            if output.take().is_some_and(|output| output != normalized(dispatch.request().new_object())) {
                 reinvocation.object_changed();
             }
-            plugin.admit(&mut dispatch, reinvocation).await?;
+            self.run(plugin.as_ref(), Phase::Mutating, &mut dispatch, reinvocation).await?;
             dispatch.write_back().await?;
             if reinvocation.round() == 0 && reinvocation.watches_for_changes() {
-                output.clone_from(&dispatch.request().object);
+                *output = Some(normalized(dispatch.request().new_object()));
             }
         }
         Ok(())
@@ -108,21 +119,42 @@ impl DynamicAdmission {
     pub(crate) fn validate<'a>(
         &'a self,
         context: &'a RequestContext,
+        handler: &'a ResourceHandler,
         request: &'a mut AdmissionAttributes<'_>,
         cluster: &'a dyn ClusterReader,
     ) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
-            let mut dispatch = Dispatch::new(&self.storage, context, request, cluster);
+            let mut dispatch = Dispatch::new(self, context, handler, request, cluster);
             for plugin in self.validating.iter().filter(|plugin| !plugin.is_idle()) {
-                plugin.admit(&mut dispatch, &mut Reinvocation::default()).await?;
+                self.run(plugin.as_ref(), Phase::Validating, &mut dispatch, &mut Reinvocation::default()).await?;
             }
             Ok(())
         })
     }
 
+    async fn run(
+        &self,
+        plugin: &dyn DynamicPlugin,
+        phase: Phase,
+        dispatch: &mut Dispatch<'_, '_>,
+        reinvocation: &mut Reinvocation,
+    ) -> Result<(), Status> {
+        let start = Instant::now();
+        let result = plugin.admit(dispatch, reinvocation).await;
+        self.metrics.plugin(plugin.name(), phase, dispatch.request().operation, result.is_err(), start.elapsed());
+        result
+    }
+
     pub(crate) fn register_metrics(&self, all: &mut Registry) {
+        self.metrics.register(all);
         self.mutating.iter().chain(&self.validating).for_each(|plugin| plugin.register_metrics(all));
     }
+}
+
+fn normalized(object: &Value) -> Value {
+    let mut object = object.clone();
+    tricorn_schema::normalize_builtin(&mut object);
+    object
 }
 
 fn may_apply(plugins: &[Box<dyn DynamicPlugin>], request: &AdmissionAttributes<'_>) -> bool {

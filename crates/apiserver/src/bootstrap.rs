@@ -97,7 +97,8 @@ async fn ensure_all(bootstrap: Arc<Bootstrap>) {
     loop {
         let (namespaces, rest) = left.into_iter().partition(|object| object["kind"] == "Namespace");
         let mut failed = ensure_each(&bootstrap, namespaces).await;
-        let missing = !failed.is_empty();
+        // A webhook that rejects the one system namespace that can be deleted must not keep the server from becoming ready.
+        let missing = failed.iter().any(|namespace| namespace["metadata"]["name"] != "kube-node-lease");
         failed.extend(ensure_each(&bootstrap, rest).await);
         // Only the namespaces gate readiness. An upgraded cluster whose store is full must be able to serve without the objects that this
         // release adds.

@@ -55,4 +55,5 @@ pub use codec::decode::read_object;
 pub use filters::cors::AllowedOrigin;
 pub use handlers::RuntimeConfig;
 pub use server::{ApiServer, ApiServerConfig, FrontProxy, Listening, LocalService, TokenOptions};
+pub use tricorn_admission::PluginSelection;
 pub use version::KUBERNETES_VERSION;

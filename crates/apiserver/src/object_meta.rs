@@ -92,12 +92,19 @@ pub(crate) fn uid() -> String {
     uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string()
 }
 
+/// Removes the server-owned metadata that a client sent with a new object.
+pub(crate) fn wipe(value: &mut Value) {
+    const FIELDS: [&str; 6] =
+        ["uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "resourceVersion", "selfLink"];
+    if let Some(metadata) = metadata(value) {
+        metadata.retain(|field, _| !FIELDS.contains(&field.as_str()));
+    }
+}
+
 /// Sets the server-owned metadata of a new object.
 pub(crate) fn create(value: &mut Value, now: Timestamp) {
+    wipe(value);
     if let Some(metadata) = metadata(value) {
-        for unset in ["deletionTimestamp", "deletionGracePeriodSeconds", "resourceVersion", "selfLink"] {
-            metadata.shift_remove(unset);
-        }
         metadata.insert("uid".to_owned(), uid().into());
         metadata.insert("creationTimestamp".to_owned(), now.rfc3339().into());
     }

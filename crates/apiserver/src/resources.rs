@@ -42,11 +42,11 @@ impl Resources {
         if !info.subresource.is_empty() {
             Box::pin(self.serve_subresource(context, handler, request)).await
         } else if reviews::is_review(&info.group, &info.resource) {
-            Box::pin(reviews::serve(&self.authenticator, &self.pipeline.authorization, context, handler, request)).await
+            Box::pin(reviews::serve(&self.authenticator, &self.pipeline, context, handler, request)).await
         } else {
             verbs::check_request(context, handler)?;
             match (handler.group.as_str(), handler.plural.as_str()) {
-                ("", "bindings") => Box::pin(self.serve_bindings(context, request)).await,
+                ("", "bindings") => Box::pin(binding::serve(&self.pipeline, context, handler, &request_body::read(request).await?)).await,
                 ("", "componentstatuses") => component_status::serve(&self.pipeline.storage.registry, context, handler),
                 _ => verbs::serve(&self.pipeline, &self.watches, context, handler, request).await,
             }
@@ -84,19 +84,13 @@ impl Resources {
             ("pods", "exec" | "attach" | "portforward", "get" | "create") => {
                 pod_streams::stream(pipeline, egress, context, handler, request).await
             }
-            ("nodes" | "pods" | "services", "proxy", _) => proxy::serve(egress, context, handler, request).await,
+            ("nodes" | "pods" | "services", "proxy", _) => proxy::serve(&pipeline.admission, egress, context, handler, request).await,
             (_, "status" | "finalize" | "approval" | "ephemeralcontainers" | "resize", "get" | "update" | "patch") => {
                 verbs::check_request(context, handler)?;
                 verbs::serve(pipeline, watches, context, handler, request).await
             }
             (_, subresource, verb) => Err(Status::method_not_supported(&handler.group, &format!("{}/{subresource}", handler.plural), verb)),
         }
-    }
-
-    /// Serves `bindings`, the older form of `pods/binding`.
-    async fn serve_bindings(&self, context: &RequestContext, request: Request<Body>) -> HandlerResult {
-        let pods = self.pipeline.storage.core("pods")?;
-        binding::serve(&self.pipeline, context, &pods, &request_body::read(request).await?).await
     }
 }
 

@@ -6,5 +6,5 @@ pub(crate) mod pipeline;
 pub(crate) mod selectors;
 pub(crate) mod verbs;
 
-pub(crate) use admission::Admission;
+pub(crate) use admission::{Admission, complete_unstored};
 pub(crate) use pipeline::WritePipeline;

@@ -12,7 +12,6 @@ pub use config::{ApiServerConfig, FrontProxy, TokenOptions};
 pub use listener::Listening;
 pub use local::LocalService;
 
-use crate::admission::DynamicAdmission;
 use crate::aggregator::{Aggregator, front_proxy};
 use crate::allocator::{self, AllocatorConfig, ServiceAllocator};
 use crate::apiextensions::{CustomResources, controller};
@@ -88,7 +87,7 @@ impl Server {
                 .map(|proxy| front_proxy::config_map(&proxy.client_ca_pem, &proxy.ca_pem, FrontProxy::CLIENT_NAME)),
             runtime_config: config.runtime_config.clone(),
         };
-        let admission = Admission::new(storage.clone(), authorization.clone(), DynamicAdmission::new(storage.clone()));
+        let admission = Admission::new(storage.clone(), authorization.clone(), &egress, &config.admission_plugins);
         let pipeline = Arc::new(WritePipeline::new(storage.clone(), authorization.clone(), admission, Arc::new(allocator)));
         let resources = Resources {
             pipeline: pipeline.clone(),

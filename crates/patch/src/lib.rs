@@ -31,7 +31,7 @@ pub use apply::apply;
 pub use conflict::{Conflict, Conflicts};
 pub use fieldpath::FieldSet;
 pub use json::{JsonPatchError, MAX_JSON_PATCH_OPERATIONS, json_patch, json_patched, merge_patch};
-pub use managed_fields::{MAX_UPDATE_MANAGERS, WriteContext};
+pub use managed_fields::{MAX_UPDATE_MANAGERS, WriteContext, validate_managed_fields};
 pub use mutation::merge_configuration;
 pub use reset::{reset_custom_fields, reset_fields};
 pub use scale::{from_scale, to_scale};

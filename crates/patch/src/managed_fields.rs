@@ -70,14 +70,21 @@ impl Entry {
     }
 }
 
+/// Checks that `managed`, an object's `managedFields`, can be decoded.
+pub fn validate_managed_fields(managed: &Value) -> Result<(), String> {
+    decode(Some(managed)).map(drop).map_err(|err| err.message().trim_start_matches(DECODE_FAILED).to_owned())
+}
+
+const DECODE_FAILED: &str = "failed to decode managed fields: ";
+
 /// Decodes all entries.
 pub(crate) fn decode(managed: Option<&Value>) -> Result<Vec<Entry>, Status> {
     let entries = match managed {
         None | Some(Value::Null) => return Ok(Vec::new()),
         Some(Value::Array(entries)) => entries,
-        Some(_) => return Err(Status::bad_request("failed to decode managed fields: metadata.managedFields must be a list")),
+        Some(_) => return Err(Status::bad_request(format!("{DECODE_FAILED}metadata.managedFields must be a list"))),
     };
-    let failed = |why: String| Status::bad_request(format!("failed to decode managed fields: {why}"));
+    let failed = |why: String| Status::bad_request(format!("{DECODE_FAILED}{why}"));
     let mut out: Vec<Entry> = Vec::with_capacity(entries.len());
     for (i, entry) in entries.iter().enumerate() {
         validate_entry(entry, i).map_err(failed)?;

@@ -47,7 +47,9 @@ pub use crate::validation::metadata::MAX_ANNOTATIONS_BYTES;
 pub use crd::{crd_rule_errors, is_protected_group};
 pub use devices::{ADMIN_ACCESS_LABEL, admin_access_error};
 pub use pod::qos_class;
-pub use strategy::{has_generation, has_status, prepare_for_create, prepare_for_update, set_timestamps, update_generation};
+pub use strategy::{
+    has_generation, has_status, prepare_for_create, prepare_for_update, set_timestamps, translate_input, update_generation,
+};
 pub use warnings::{custom_resource_warnings, warnings, warnings_before_prepare};
 
 /// Validates a new object, which is defaulted, prepared, named and in its storage version. For an Event, `group` is the API group of the

@@ -42,7 +42,6 @@ fn plugins_run_in_the_order_of_kube_apiserver() {
         "ResourceQuota",
     ];
     assert_eq!(Chain::builtin().names(), order);
-    assert!(!Chain::builtin().without(&["PodSecurity"]).names().contains(&"PodSecurity"));
 }
 
 #[test]

@@ -1,15 +1,15 @@
 //! One request on its way through the webhooks and policies of a phase, with its objects in each version that they ask for.
 
+use super::{AdmissionMetrics, DynamicAdmission};
 use crate::context::RequestContext;
-use crate::handlers::{HandlerTable, ResourceHandler};
+use crate::handlers::ResourceHandler;
 use crate::object_meta;
 use crate::storage::Storage;
 use serde_json::Value;
-use std::sync::Arc;
 use tricorn_admission::{AdmissionAttributes, ClusterReader, Matched, Matcher};
 use tricorn_meta::json::equal;
-use tricorn_meta::{GroupVersionKind, Status, gvk, names};
-use tricorn_schema::{SchemaNode, definition_name, definitions};
+use tricorn_meta::{GroupVersionKind, GroupVersionResource, Status, gvk, names};
+use tricorn_schema::{Resource, SchemaNode, definition_name, definitions};
 
 /// A request's objects in one version.
 #[derive(Clone, Copy)]
@@ -22,13 +22,18 @@ pub(crate) struct Objects<'a> {
 pub(crate) struct Dispatch<'a, 'r> {
     pub context: &'a RequestContext,
     pub cluster: &'a dyn ClusterReader,
+    pub metrics: &'a AdmissionMetrics,
+    storage: &'a Storage,
+    /// The handler of the resource and version in the request's URL.
+    handler: &'a ResourceHandler,
     request: &'a mut AdmissionAttributes<'r>,
-    handlers: Arc<HandlerTable>,
     /// The object and the old object in other versions than the request holds them in.
     converted: Vec<Value>,
     converted_old: Vec<Value>,
-    /// Set while the request holds a patched object: the kind that [`Self::write_back`] converts it to.
-    original_kind: Option<GroupVersionKind>,
+    /// Set while the request holds a patched object: the `apiVersion` that [`Self::write_back`] converts it to.
+    internal_version: Option<String>,
+    /// Whether the object has the form that Go would serialize.
+    is_normalized: bool,
 }
 
 fn is_in(object: &Value, kind: &GroupVersionKind) -> bool {
@@ -42,13 +47,14 @@ fn find<'v>(object: Option<&'v Value>, converted: &'v [Value], kind: &GroupVersi
 
 impl<'a, 'r> Dispatch<'a, 'r> {
     pub(super) fn new(
-        storage: &Storage,
+        admission: &'a DynamicAdmission,
         context: &'a RequestContext,
+        handler: &'a ResourceHandler,
         request: &'a mut AdmissionAttributes<'r>,
         cluster: &'a dyn ClusterReader,
     ) -> Self {
-        let handlers = storage.handlers.load_full();
-        Self { context, cluster, request, handlers, converted: Vec::new(), converted_old: Vec::new(), original_kind: None }
+        let (metrics, storage, converted, converted_old) = (&*admission.metrics, &*admission.storage, Vec::new(), Vec::new());
+        Self { context, cluster, metrics, storage, handler, request, converted, converted_old, internal_version: None, is_normalized: true }
     }
 
     /// The request. Its objects may be in any version, so read more than their metadata through [`Self::objects`].
@@ -61,54 +67,68 @@ impl<'a, 'r> Dispatch<'a, 'r> {
         matcher.matches(self.request, || self.equivalents(), self.cluster).await
     }
 
-    /// The request's resource and subresource in all versions that have them.
+    /// The request's resource and subresource in all versions that have them. As upstream, that includes a CRD's unserved versions.
     fn equivalents(&self) -> Vec<Matched> {
-        let Some(own) = self.handler(&Matched::requested(self.request)) else { return Vec::new() };
-        let siblings = self.handlers.all().iter().filter(|other| other.plural == own.plural && other.stored_group() == own.stored_group());
-        let equivalent = |other: &Arc<ResourceHandler>| {
+        let equivalent = |other: &Resource| {
             let kind = match self.request.subresource {
                 "" => other.gvk(),
-                subresource => other.resource.subresource(subresource)?.kind.clone(),
+                subresource => other.subresource(subresource)?.kind.clone(),
             };
-            Some(Matched { resource: other.gvr(), kind })
+            Some(Matched { resource: GroupVersionResource::new(&*other.group, &*other.version, &*other.plural), kind })
         };
-        siblings.filter_map(equivalent).collect()
-    }
-
-    fn handler(&self, matched: &Matched) -> Option<Arc<ResourceHandler>> {
-        self.handlers.get(&matched.resource.group, &matched.resource.version, &matched.resource.resource)
-    }
-
-    /// The schema of the objects in this version.
-    pub(crate) fn schema(&self, matched: &Matched) -> Result<ObjectSchema, Status> {
-        let GroupVersionKind { group, version, kind } = &matched.kind;
-        match self.handler(matched).filter(|handler| handler.gvk() == matched.kind) {
-            Some(handler) => Ok(ObjectSchema::Resource(handler)),
-            None => definitions()
-                .node(&definition_name(group, version, kind))
-                .map(ObjectSchema::Subresource)
-                .ok_or_else(|| Status::internal(format_args!("no schema is known for {}", matched.kind))),
+        if let Some(custom) = self.handler.custom_kind() {
+            return custom.versions().filter_map(equivalent).collect();
         }
+        let (own, handlers) = (self.handler, self.storage.handlers.load());
+        let siblings = handlers.all().iter().filter(|other| other.plural == own.plural && other.stored_group() == own.stored_group());
+        siblings.filter_map(|other| equivalent(&other.resource)).collect()
+    }
+
+    /// Whether the objects are the resource's own, and not those of a subresource, such as a Scale or PodExecOptions.
+    fn has_own_kind(&self) -> bool {
+        self.request.kind.kind == self.handler.kind && self.request.kind.group == self.handler.group
+    }
+
+    /// Whether the objects are custom resources.
+    pub(crate) fn is_custom(&self) -> bool {
+        self.has_own_kind() && !self.handler.is_builtin()
+    }
+
+    /// The schema of the objects in this version. The options of a CONNECT have none.
+    pub(crate) fn schema(&self, matched: &Matched) -> Result<SchemaNode<'a>, Status> {
+        let GroupVersionKind { group, version, kind } = &matched.kind;
+        let node = match self.handler.custom_kind().filter(|_| self.has_own_kind()) {
+            Some(custom) => custom.node_in(&matched.kind.api_version()),
+            None => tricorn_schema::catalog()
+                .kind(&matched.kind)
+                .and_then(Resource::schema)
+                .or_else(|| definitions().node(&definition_name(group, version, kind))),
+        };
+        node.ok_or_else(|| Status::internal(format_args!("no schema is known for {}", matched.kind)))
+    }
+
+    /// Notes that a mutating plugin or the defaults may have left the object in a form that Go would not serialize.
+    pub(super) fn object_may_have_changed(&mut self) {
+        self.is_normalized = false;
     }
 
     /// Converts the objects for [`Self::objects`], unless that has been done.
     pub(crate) async fn convert(&mut self, matched: &Matched) -> Result<(), Status> {
+        if !std::mem::replace(&mut self.is_normalized, true) {
+            // Patches rely on fields that Go always serializes, such as a container's `resources`.
+            self.request.object.iter_mut().for_each(tricorn_schema::normalize_builtin);
+        }
         let kind = &matched.kind;
         if self.request.object.is_some() && self.objects(matched).object.is_none() {
             self.write_back().await?;
             if let Some(object) = self.request.object.as_ref().filter(|object| !is_in(object, kind)) {
-                self.converted.push(self.to_version(object.clone(), kind).await?);
+                self.converted.push(self.handler.convert(object.clone(), &kind.api_version()).await?);
             }
         }
         if let Some(old) = self.request.old_object.as_deref().filter(|_| self.objects(matched).old_object.is_none()) {
-            self.converted_old.push(self.to_version(old.clone(), kind).await?);
+            self.converted_old.push(self.handler.convert(old.clone(), &kind.api_version()).await?);
         }
         Ok(())
-    }
-
-    async fn to_version(&self, object: Value, kind: &GroupVersionKind) -> Result<Value, Status> {
-        let handler = self.handler(&Matched::requested(self.request)).ok_or_else(Status::path_not_found)?;
-        handler.convert(object, &kind.api_version()).await
     }
 
     /// The objects in this version. Call [`Self::convert`] first, and again after [`Self::set_object`].
@@ -122,38 +142,64 @@ impl<'a, 'r> Dispatch<'a, 'r> {
     /// Replaces the object with `patched`, which is in this version, and applies its defaults. Returns whether the patch changed it, or
     /// why the result is no object of its kind.
     pub(crate) fn set_object(&mut self, matched: &Matched, mut patched: Value) -> Result<bool, String> {
-        let schema = self.schema(matched).map_err(|err| err.to_string())?;
-        schema.decode(&matched.kind, &mut patched)?;
-        let is_changed = !self.objects(matched).object.is_some_and(|before| equal(before, &patched));
-        if let ObjectSchema::Resource(handler) = &schema {
-            handler.default(&mut patched);
+        self.decode(matched, &mut patched)?;
+        let before = self.objects(matched).object.unwrap_or(&Value::Null);
+        keep_valid_managed_fields(self.context, before, &mut patched);
+        let is_changed = !equal(before, &patched);
+        let has_own_kind = self.has_own_kind();
+        let internal = self.internal_version.get_or_insert_with(|| object_meta::api_version(self.request.new_object()).to_owned());
+        match self.handler.custom_kind() {
+            _ if !has_own_kind => {}
+            Some(custom) => custom.default_in_own_version(&mut patched),
+            // The defaults of a built-in kind are written for its internal version.
+            None if object_meta::api_version(&patched) == internal => self.handler.default(&mut patched),
+            None => {}
         }
-        self.original_kind.get_or_insert_with(|| GroupVersionKind::of(self.request.new_object()));
         self.request.object = Some(patched);
         self.converted.clear();
+        self.is_normalized = false;
         Ok(is_changed)
+    }
+
+    /// Treats a patched object as Go's decoder would: checks its types, and drops the unknown fields of a built-in kind.
+    fn decode(&self, matched: &Matched, object: &mut Value) -> Result<(), String> {
+        if let Some(why) = tricorn_meta::json::unreadable_reason(object) {
+            return Err(format!("the patched object {why}"));
+        }
+        let fields = object.as_object_mut().ok_or("the patched object is not a JSON object")?;
+        for (field, expected) in [("kind", matched.kind.kind.clone()), ("apiVersion", matched.kind.api_version())] {
+            let found = fields.entry(field).or_insert_with(|| expected.as_str().into());
+            if *found != expected {
+                return Err(format!("the patch changed {field} from {expected:?} to {found}"));
+            }
+        }
+        let Ok(node) = self.schema(matched) else { return Ok(()) };
+        if self.is_custom() {
+            tricorn_schema::find_custom_type_mismatch(node, object).map_or(Ok(()), |wrong| Err(wrong.reason))?;
+            tricorn_schema::normalize_custom(object);
+        } else {
+            tricorn_schema::prune(node, object);
+            tricorn_schema::find_type_mismatch(node, object).map_or(Ok(()), |wrong| Err(wrong.reason))?;
+            tricorn_schema::normalize(node, object);
+        }
+        Ok(())
     }
 
     /// Converts a patched object back to the version that the request held it in. Only now is a custom object pruned, so that webhooks
     /// can pass unknown fields to later ones, as upstream.
     pub(super) async fn write_back(&mut self) -> Result<(), Status> {
-        let Some(kind) = self.original_kind.take() else { return Ok(()) };
+        let Some(internal) = self.internal_version.take().filter(|_| self.has_own_kind()) else { return Ok(()) };
         let Some(mut object) = self.request.object.take() else { return Ok(()) };
-        if !is_in(&object, &kind) {
-            object = self.to_version(object, &kind).await?;
+        if object_meta::api_version(&object) != internal {
+            object = self.handler.convert(object, &internal).await?;
+            self.handler.default(&mut object);
         }
-        if let Some(handler) = self.handlers.get(&kind.group, &kind.version, &self.request.resource.resource) {
-            handler.prune(&mut object);
+        if !self.handler.is_builtin() {
+            self.handler.prune(&mut object);
         }
         self.request.object = Some(object);
         self.converted.clear();
         Ok(())
-    }
-
-    /// Gives the object the form that Go would serialize. Patches rely on fields that are always present, such as a container's
-    /// `resources`.
-    pub(super) fn normalize(&mut self) {
-        self.request.object.iter_mut().for_each(tricorn_schema::normalize_builtin);
     }
 
     /// Adds an audit annotation, if the request is audited and `key` is a qualified name with a prefix. The first value of a key wins.
@@ -169,44 +215,15 @@ impl<'a, 'r> Dispatch<'a, 'r> {
     }
 }
 
-/// The schema of a request's objects.
-pub(crate) enum ObjectSchema {
-    Resource(Arc<ResourceHandler>),
-    /// A kind that is not stored, such as Scale or PodExecOptions.
-    Subresource(SchemaNode<'static>),
-}
-
-impl ObjectSchema {
-    pub(crate) fn node(&self) -> SchemaNode<'_> {
-        match self {
-            Self::Resource(handler) => handler.node(),
-            Self::Subresource(node) => *node,
-        }
-    }
-
-    /// Treats a patched object as Go's decoder would: checks its types, and drops the unknown fields of a built-in kind.
-    fn decode(&self, kind: &GroupVersionKind, object: &mut Value) -> Result<(), String> {
-        if let Some(why) = tricorn_meta::json::unreadable_reason(object) {
-            return Err(why);
-        }
-        let fields = object.as_object_mut().ok_or("the patched object is not a JSON object")?;
-        for (field, expected) in [("kind", kind.kind.clone()), ("apiVersion", kind.api_version())] {
-            let found = fields.entry(field).or_insert_with(|| expected.as_str().into());
-            if *found != expected {
-                return Err(format!("the patch changed {field} from {expected:?} to {found}"));
-            }
-        }
-        match self {
-            Self::Resource(handler) if !handler.is_builtin() => {
-                handler.mismatch(object).map_or(Ok(()), |wrong| Err(wrong.reason))?;
-                tricorn_schema::normalize_custom(object);
-            }
-            _ => {
-                tricorn_schema::prune(self.node(), object);
-                tricorn_schema::find_type_mismatch(self.node(), object).map_or(Ok(()), |wrong| Err(wrong.reason))?;
-                tricorn_schema::normalize(self.node(), object);
-            }
-        }
-        Ok(())
+/// Reverts `managedFields` if a patch has made them unreadable, which would break every later apply.
+fn keep_valid_managed_fields(context: &RequestContext, before: &Value, patched: &mut Value) {
+    let before = object_meta::get(before, "managedFields");
+    let changed = object_meta::get(patched, "managedFields").filter(|after| !before.is_some_and(|before| equal(before, after)));
+    if let Some(Err(why)) = changed.map(tricorn_patch::validate_managed_fields) {
+        context.warn(format!(
+            ".metadata.managedFields was in an invalid state after admission; this could be caused by an outdated mutating admission \
+             controller; please fix your requests: {why}"
+        ));
+        object_meta::metadata(patched).into_iter().for_each(|metadata| object_meta::put_field(metadata, "managedFields", before.cloned()));
     }
 }

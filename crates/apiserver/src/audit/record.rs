@@ -169,9 +169,14 @@ impl Record {
         self.set_request_body(object);
     }
 
+    /// Whether the audit level is at least `Request`.
+    pub(crate) fn includes_request_body(&self) -> bool {
+        self.outcome.level >= Level::Request
+    }
+
     /// Records the request body, which may also be a patch or options.
     pub(crate) fn set_request_body(&self, body: &Value) {
-        if self.outcome.level >= Level::Request {
+        if self.includes_request_body() {
             let text = self.serialize_body(0, || Cow::Borrowed(body));
             self.event.lock().request_object = text;
         }

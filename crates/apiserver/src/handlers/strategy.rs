@@ -31,6 +31,11 @@ impl ResourceHandler {
     }
 
     pub(crate) fn prepare_for_create(&self, value: &mut Value) {
+        // A namespace's label depends on a name that may just have been generated, and a pod's own resources on what a LimitRange gave its
+        // containers.
+        if self.is("", "namespaces") || (self.is("", "pods") && value.pointer("/spec/resources").is_some()) {
+            self.default(value);
+        }
         match &self.source {
             Source::Builtin(_) => tricorn_schema::kinds::prepare_for_create(self.stored_group(), &self.kind, value),
             Source::Custom(_) => {
@@ -44,33 +49,10 @@ impl ResourceHandler {
         }
     }
 
-    /// Whether preparation only adds server-set values, which no field manager owns. For other kinds it also translates input, such as a
-    /// Secret's `stringData`, and the writer owns the result.
-    pub(crate) fn only_fills_in(&self, subresource: &str, is_new: bool) -> bool {
-        self.is_builtin()
-            && subresource.is_empty()
-            && match (self.group.as_str(), self.plural.as_str()) {
-                ("", "namespaces" | "persistentvolumeclaims" | "pods" | "services") | ("batch", "jobs") => true,
-                // As upstream, the creator owns the template generation annotation, and later writers do not.
-                ("apps", "daemonsets") => !is_new,
-                _ => false,
-            }
-    }
-
-    /// Recomputes what depends on fields that admission may have set. A LimitRange affects a new pod's QoS class, and a field that an
-    /// update omitted and admission restored must not bump the generation.
-    pub(crate) fn recompute_after_admission(&self, value: &mut Value, old: Option<&Value>, subresource: &str) {
-        match old {
-            _ if !self.is_builtin() => {}
-            Some(old) => tricorn_schema::kinds::update_generation(self.stored_group(), &self.kind, value, old, subresource.is_empty()),
-            None if self.is("", "pods") => {
-                // Pod-level resource defaults depend on the containers' resources.
-                if value.pointer("/spec/resources").is_some() {
-                    self.default(value);
-                }
-                value["status"]["qosClass"] = tricorn_schema::kinds::qos_class(value).into();
-            }
-            None => {}
+    /// Translates shorthand in what the client sent, before field ownership is recorded.
+    pub(crate) fn translate_input(&self, value: &mut Value, subresource: &str, is_new: bool) {
+        if self.is_builtin() {
+            tricorn_schema::kinds::translate_input(self.stored_group(), &self.kind, value, subresource, is_new);
         }
     }
 
@@ -93,6 +75,7 @@ impl ResourceHandler {
             Source::Builtin(_) => {
                 let subresource = Some(subresource).filter(|name| !name.is_empty());
                 tricorn_schema::kinds::prepare_for_update(self.stored_group(), &self.kind, new, old, subresource);
+                tricorn_schema::kinds::update_generation(self.stored_group(), &self.kind, new, old, subresource.is_none());
             }
             Source::Custom(_) => self.prepare_custom(new, old, subresource),
         }

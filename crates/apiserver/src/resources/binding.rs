@@ -5,46 +5,40 @@ use crate::context::RequestContext;
 use crate::handlers::{ResourceHandler, Target};
 use crate::http::HandlerResult;
 use crate::object_meta;
+use crate::rest::WritePipeline;
 use crate::rest::options::WriteParameters;
 use crate::rest::pipeline::checks::{check_namespace, precondition_failed};
-use crate::rest::{Admission, WritePipeline};
 use http::StatusCode;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use tricorn_admission::Operation;
 use tricorn_meta::{FieldError, FieldPath, Status};
 use tricorn_registry::{Object, UpdateAction};
 
-/// Binds the pod named by the URL, or else by the Binding. `handler` is that of pods.
+/// Binds the pod that the Binding names. `handler` is that of pods or of `bindings`.
 pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, handler: &ResourceHandler, bytes: &[u8]) -> HandlerResult {
     let parameters = WriteParameters::parse(context)?;
     let mut binding = decode::unstored(context, bytes, ("", "v1", "Binding"))?;
-    let mut target = Target { subresource: "binding", ..Target::new(handler, context) };
-    check_namespace(target, &binding)?;
-    if target.name.is_empty() {
+    let requested = Target::new(handler, context);
+    check_namespace(requested, &binding)?;
+    let name = object_meta::text(&binding, "name").to_owned();
+    if requested.name.is_empty() {
         // In the older form the Binding is a new object, so its UID is not a precondition on the pod.
         object_meta::metadata(&mut binding).and_then(|metadata| metadata.shift_remove("uid"));
     }
-    let name = object_meta::text(&binding, "name");
-    if target.name.is_empty() {
-        target.name = name;
-    } else if target.name != name {
-        return Err(Status::bad_request("name in URL does not match name in Binding object"));
-    }
-    let node = check(&binding, target)?.to_owned();
-    // Admission may add labels and annotations.
-    let admitted = pipeline
-        .admission
-        .admit_unstored(Admission::request(context, target, Operation::Create, parameters.dry_run), binding.clone())
-        .await?;
-    let (binding, node) = (&admitted, node.as_str());
+    let requested = Target { name: if requested.name.is_empty() { &name } else { requested.name }, ..requested };
+    let binding = &pipeline.admission.admit_unstored(context, requested, &parameters, binding, |binding| check(binding, requested)).await?;
+    let (pods, node) = (pipeline.storage.core("pods")?, tricorn_meta::json::text(binding, "target.name"));
+    let target = Target { handler: &pods, subresource: "binding", ..requested };
     let change = |old: Arc<Object>| async move { bound(target, &old, binding, node) };
     let options = context.write_options(parameters.dry_run);
-    pipeline.storage.registry.guaranteed_update(&handler.stored, target.namespace, target.name, options, change).await?;
+    pipeline.storage.registry.guaranteed_update(&pods.stored, target.namespace, target.name, options, change).await?;
     respond::status(context, StatusCode::CREATED, &Status::success(None))
 }
 
-fn check<'a>(binding: &'a Value, target: Target<'_>) -> Result<&'a str, Status> {
+fn check(binding: &Value, target: Target<'_>) -> Result<(), Status> {
+    if object_meta::text(binding, "name") != target.name {
+        return Err(Status::bad_request("name in URL does not match name in Binding object"));
+    }
     let kind = binding["target"]["kind"].as_str().unwrap_or_default();
     let node = binding["target"]["name"].as_str().unwrap_or_default();
     let mut errors = Vec::new();
@@ -54,7 +48,7 @@ fn check<'a>(binding: &'a Value, target: Target<'_>) -> Result<&'a str, Status> 
     if node.is_empty() {
         errors.push(FieldError::required(&FieldPath::new("target.name"), ""));
     }
-    if errors.is_empty() { Ok(node) } else { Err(Status::invalid("", "Binding", target.name, errors)) }
+    if errors.is_empty() { Ok(()) } else { Err(Status::invalid("", "Binding", target.name, errors)) }
 }
 
 /// The update that assigns the pod. It changes neither the generation nor field ownership.

@@ -5,14 +5,13 @@ use crate::context::RequestContext;
 use crate::handlers::{ResourceHandler, Target};
 use crate::http::HandlerResult;
 use crate::object_meta;
+use crate::rest::WritePipeline;
 use crate::rest::options::{DeleteParameters, WriteParameters};
 use crate::rest::pipeline::checks::check_namespace;
 use crate::rest::verbs::delete_object;
-use crate::rest::{Admission, WritePipeline};
 use http::StatusCode;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use tricorn_admission::Operation;
 use tricorn_meta::{LabelSelector, Reason, Status, StatusCause, StatusDetails};
 use tricorn_registry::{ListOutcome, ListQuery, Object, UpdateAction};
 
@@ -24,17 +23,19 @@ const MAX_ATTEMPTS: usize = 20;
 pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, handler: &ResourceHandler, bytes: &[u8]) -> HandlerResult {
     let mut parameters = WriteParameters::parse(context)?;
     let eviction = decode::unstored(context, bytes, ("policy", "v1", "Eviction"))?;
-    let options = eviction.get("deleteOptions").cloned().unwrap_or(Value::Null);
-    let mut deletion = DeleteParameters::parse(&context.query, &options)?;
-    parameters.dry_run |= deletion.dry_run;
-    deletion.dry_run = parameters.dry_run;
+    let delete_options = |eviction: &Value| DeleteParameters::parse(&context.query, &eviction["deleteOptions"]);
+    parameters.dry_run |= delete_options(&eviction)?.dry_run;
     let target = Target::new(handler, context);
     check_namespace(target, &eviction)?;
-    if object_meta::text(&eviction, "name") != target.name {
-        return Err(Status::bad_request("name in URL does not match name in Eviction object"));
-    }
-    // Admission runs before the budget is charged, so that a denied eviction does not use it up.
-    pipeline.admission.admit_unstored(Admission::request(context, target, Operation::Create, parameters.dry_run), eviction).await?;
+    let check = |eviction: &mut Value| match object_meta::text(eviction, "name") == target.name {
+        true => Ok(()),
+        false => Err(Status::bad_request("name in URL does not match name in Eviction object")),
+    };
+    // Admission runs before the budget is charged, so that a denied eviction does not use it up. It does not see the deletion.
+    let eviction = pipeline.admission.admit_unstored(context, target, &parameters, eviction, check).await?;
+    let mut deletion = DeleteParameters { is_admitted: true, ..delete_options(&eviction)? };
+    parameters.dry_run |= deletion.dry_run;
+    deletion.dry_run = parameters.dry_run;
     // A Job's pod failure policy uses this to tell a node drain from a failure of the workload.
     deletion.condition =
         Some(json!({"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting"}));

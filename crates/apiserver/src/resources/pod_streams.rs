@@ -7,7 +7,7 @@ use crate::egress::{Egress, MAX_ERROR_BODY_BYTES, RESPONSE_HEADER_TIMEOUT, Upstr
 use crate::handlers::{ResourceHandler, Target};
 use crate::http::{HandlerResult, websocket};
 use crate::object_meta;
-use crate::rest::{Admission, WritePipeline};
+use crate::rest::WritePipeline;
 use axum::body::Body;
 use axum::extract::ws::Message;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -16,28 +16,27 @@ use form_urlencoded::Serializer;
 use futures::StreamExt;
 use http::header::CONTENT_TYPE;
 use http::{Request, StatusCode};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
-use tricorn_admission::Operation;
+use tricorn_meta::json::{flag, list, text};
 use tricorn_meta::{FieldError, Reason, Status, Timestamp};
 use tricorn_registry::Registry;
 
-/// Returns the pod, its node and the requested container.
-async fn locate(registry: &Registry, context: &RequestContext, handler: &ResourceHandler) -> Result<(Arc<Value>, String, String), Status> {
-    let target = Target::new(handler, context);
-    let pod = registry.read(&handler.stored, target.namespace, target.name).await?;
+/// Returns the pod, its node, and the `wanted` or else the default container.
+async fn locate(registry: &Registry, target: Target<'_>, wanted: Option<&str>) -> Result<(Arc<Value>, String, String), Status> {
+    let pod = registry.read(&target.handler.stored, target.namespace, target.name).await?;
     let node = pod.value()["spec"]["nodeName"].as_str().unwrap_or_default().to_owned();
-    let container = container(context, target.name, pod.value())?;
+    let container = container(wanted, target.name, pod.value())?;
     Ok((pod.shared_value(), node, container))
 }
 
-fn container(context: &RequestContext, pod_name: &str, pod: &Value) -> Result<String, Status> {
+fn container(wanted: Option<&str>, pod_name: &str, pod: &Value) -> Result<String, Status> {
     let names = |part: &str| -> Vec<String> {
         pod["spec"][part].as_array().into_iter().flatten().filter_map(|one| one["name"].as_str().map(str::to_owned)).collect()
     };
     let (containers, inits, ephemerals) = (names("containers"), names("initContainers"), names("ephemeralContainers"));
-    match context.query.get("container") {
+    match wanted {
         Some(wanted) if [&containers, &inits, &ephemerals].iter().any(|names| names.iter().any(|name| name == wanted)) => {
             Ok(wanted.to_owned())
         }
@@ -68,7 +67,7 @@ pub(super) async fn log(
     request: Request<Body>,
 ) -> HandlerResult {
     check_log_options(context)?;
-    let (pod, node, container) = locate(registry, context, handler).await?;
+    let (pod, node, container) = locate(registry, Target::new(handler, context), context.query.get("container")).await?;
     if node.is_empty() {
         // An unscheduled pod has no log.
         return http::Response::builder().status(StatusCode::NO_CONTENT).body(Body::empty()).map_err(Status::internal);
@@ -169,29 +168,26 @@ pub(super) async fn stream(
     }
     let action = context.info.subresource.as_str();
     let target = Target::new(handler, context);
+    let options = pipeline.admission.admit_connect(context, target, options(context, action)?).await?;
     let (pod, node, container) = if action == "portforward" {
-        check_ports(context)?;
         let pod = pipeline.storage.registry.read(&handler.stored, target.namespace, target.name).await?;
         let node = pod.value()["spec"]["nodeName"].as_str().unwrap_or_default().to_owned();
         (pod.shared_value(), node, String::new())
     } else {
-        locate(&pipeline.storage.registry, context, handler).await?
+        locate(&pipeline.storage.registry, target, Some(text(&options, "container")).filter(|name| !name.is_empty())).await?
     };
-    pipeline
-        .admission
-        .admit_unstored(Admission::request(context, target, Operation::Connect, false), options(context, action, &container))
-        .await?;
     if node.is_empty() {
         return Err(Status::bad_request(format!("pod {} does not have a host assigned", target.name)));
     }
-    let (uid, wanted) = (object_meta::text(&pod, "uid"), streams(context));
+    let (uid, wanted) = (object_meta::text(&pod, "uid"), streams(&options));
     let path = match action {
         "portforward" => {
-            let ports = context.query.all("ports").join(",");
+            let ports: Vec<String> = list(&options, "ports").iter().filter_map(Value::as_u64).map(|port| port.to_string()).collect();
+            let ports = ports.join(",");
             let query = if ports.is_empty() { String::new() } else { format!("?port={ports}") };
             format!("/portForward/{}/{}{query}", target.namespace, target.name)
         }
-        _ => format!("/{action}/{}/{}/{container}?{}", target.namespace, target.name, stream_query(context, wanted)),
+        _ => format!("/{action}/{}/{}/{container}?{}", target.namespace, target.name, stream_query(&options, wanted)),
     };
     tracing::debug!(uid, action, node, "forwarding a stream to the kubelet");
     let kubelet = egress.kubelet(&node).await?;
@@ -205,58 +201,53 @@ pub(super) async fn stream(
     }
 }
 
-/// Validates the ports, which become part of the kubelet's URL.
-fn check_ports(context: &RequestContext) -> Result<(), Status> {
-    let lists = context.query.all("ports");
-    let wrong = lists.iter().flat_map(|list| list.split(',')).find(|port| !port.is_empty() && port.parse::<u16>().is_err());
-    let Some(port) = wrong else { return Ok(()) };
-    let why = if port.bytes().all(|byte| byte.is_ascii_digit()) { "value out of range" } else { "invalid syntax" };
-    Err(Status::bad_request(format!("cannot convert to []int32: strconv.ParseUint: parsing {port:?}: {why}")))
+/// Parses the ports, which become part of the kubelet's URL.
+fn ports(context: &RequestContext) -> Result<Vec<u16>, Status> {
+    let parse = |port: &str| {
+        port.parse().map_err(|_| {
+            let why = if port.bytes().all(|byte| byte.is_ascii_digit()) { "value out of range" } else { "invalid syntax" };
+            Status::bad_request(format!("cannot convert to []int32: strconv.ParseUint: parsing {port:?}: {why}"))
+        })
+    };
+    context.query.all("ports").iter().flat_map(|list| list.split(',')).filter(|port| !port.is_empty()).map(parse).collect()
 }
 
 /// All streams default to off, because client-go omits those that it does not want.
-fn streams(context: &RequestContext) -> Streams {
-    let on = |name| context.query.flag(name);
+fn streams(options: &Value) -> Streams {
+    let on = |name| flag(options, name);
     Streams { stdin: on("stdin"), stdout: on("stdout"), stderr: on("stderr"), tty: on("tty") }
 }
 
 /// The kubelet's query for the requested streams and the command.
-fn stream_query(context: &RequestContext, wanted: Streams) -> String {
+fn stream_query(options: &Value, wanted: Streams) -> String {
     let mut query = Serializer::new(String::new());
     let names = [(wanted.stdin, "input"), (wanted.stdout, "output"), (wanted.stderr, "error"), (wanted.tty, "tty")];
     for (_, name) in names.into_iter().filter(|(on, _)| *on) {
         query.append_pair(name, "1");
     }
-    for word in context.query.all("command") {
-        query.append_pair("command", &word);
+    for word in list(options, "command").iter().filter_map(Value::as_str) {
+        query.append_pair("command", word);
     }
     query.finish()
 }
 
-fn options(context: &RequestContext, action: &str, container: &str) -> Value {
-    let kind = match action {
-        "exec" => "PodExecOptions",
-        "attach" => "PodAttachOptions",
-        _ => "PodPortForwardOptions",
-    };
-    let mut options = Map::new();
-    options.insert("apiVersion".to_owned(), json!("v1"));
-    options.insert("kind".to_owned(), json!(kind));
+/// The fields of the request's PodExecOptions, PodAttachOptions or PodPortForwardOptions, as Go would serialize them.
+fn options(context: &RequestContext, action: &str) -> Result<Value, Status> {
     if action == "portforward" {
-        options.insert(
-            "ports".to_owned(),
-            json!(context.query.all("ports").iter().filter_map(|port| port.parse::<u16>().ok()).collect::<Vec<_>>()),
-        );
-    } else {
-        options.insert("container".to_owned(), json!(container));
-        for flag in ["stdin", "stdout", "stderr", "tty"] {
-            options.insert(flag.to_owned(), json!(context.query.flag(flag)));
-        }
+        let ports = ports(context)?;
+        return Ok(if ports.is_empty() { json!({}) } else { json!({"ports": ports}) });
+    }
+    let mut options = json!({});
+    for name in ["stdin", "stdout", "stderr", "tty"].into_iter().filter(|name| context.query.flag(name)) {
+        options[name] = true.into();
+    }
+    if let Some(container) = context.query.get("container") {
+        options["container"] = container.into();
     }
     if action == "exec" {
-        options.insert("command".to_owned(), json!(context.query.all("command")));
+        options["command"] = json!(Some(context.query.all("command")).filter(|command| !command.is_empty()));
     }
-    Value::Object(options)
+    Ok(options)
 }
 
 #[cfg(test)]

@@ -7,22 +7,30 @@ use crate::context::RequestContext;
 use crate::egress::{Egress, Upstream};
 use crate::handlers::{ResourceHandler, Target};
 use crate::http::HandlerResult;
+use crate::rest::Admission;
 use axum::body::Body;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LOCATION, UPGRADE};
 use http::{Method, Request, Response, StatusCode};
 use links::{Links, MAX_PAGE_BYTES};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use tricorn_meta::Status;
+
+/// The characters that are escaped in a segment of a path.
+const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Forwards the request to the node, pod or Service that its path names.
 pub(super) async fn serve(
+    admission: &Admission,
     egress: &Egress,
     context: &RequestContext,
     handler: &ResourceHandler,
     mut request: Request<Body>,
 ) -> HandlerResult {
-    let upstream = resolve(egress, Target::new(handler, context)).await?;
+    let target = Target::new(handler, context);
+    let admitted = admitted_path(admission, context, target).await?;
+    let upstream = resolve(egress, target).await?;
     let (path, rest) = (context.info.path.as_str(), context.info.rest.as_str());
     let query = if context.query.raw.is_empty() { String::new() } else { format!("?{}", context.query.raw) };
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
@@ -33,7 +41,7 @@ pub(super) async fn serve(
     }
     let authority = upstream.authority();
     let links = Links { prefix: path.strip_suffix(rest).unwrap_or(path), authority: &authority };
-    let rest = if rest.is_empty() { "/" } else { rest };
+    let rest = admitted.as_deref().unwrap_or(if rest.is_empty() { "/" } else { rest });
     request.headers_mut().insert("x-forwarded-uri", HeaderValue::try_from(path).map_err(Status::internal)?);
     let mut response = egress.forward(upstream, &format!("{rest}{query}"), request, None).await?;
     if let Some(location) = response.headers().get(LOCATION).and_then(|location| links.url(location.to_str().ok()?)) {
@@ -65,6 +73,16 @@ async fn rewrite_page(links: &Links<'_>, response: Response<Body>, is_gzip: bool
     head.headers.remove(CONTENT_LENGTH);
     head.headers.remove(CONTENT_ENCODING);
     Ok(Response::from_parts(head, page.into()))
+}
+
+/// Admits the request as a CONNECT. Returns the path to ask the upstream for, if admission has changed it.
+async fn admitted_path(admission: &Admission, context: &RequestContext, target: Target<'_>) -> Result<Option<String>, Status> {
+    let path = percent_decode_str(&context.info.rest).decode_utf8_lossy();
+    let options = if path.is_empty() { serde_json::json!({}) } else { serde_json::json!({"path": path}) };
+    let options = admission.admit_connect(context, target, options).await?;
+    let admitted = tricorn_meta::json::text(&options, "path");
+    let segments = admitted.trim_start_matches('/').split('/').map(|segment| format!("/{}", utf8_percent_encode(segment, SEGMENT)));
+    Ok((admitted != path).then(|| segments.collect()))
 }
 
 /// Parses the `[scheme:]name[:port]` of a proxy path. `kind` is for the error message.

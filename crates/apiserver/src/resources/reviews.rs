@@ -3,15 +3,17 @@
 mod access;
 mod identity;
 
-use crate::auth::{Authenticator, Authorization};
+use crate::auth::Authenticator;
 use crate::codec::{decode, respond};
 use crate::context::RequestContext;
-use crate::handlers::ResourceHandler;
+use crate::handlers::{ResourceHandler, Target};
 use crate::http::{HandlerResult, request_body};
 use crate::object_meta;
+use crate::rest::WritePipeline;
+use crate::rest::options::WriteParameters;
 use axum::body::Body;
 use http::{Request, StatusCode};
-use serde_json::json;
+use serde_json::{Value, json};
 use tricorn_meta::Status;
 
 /// Whether the resource is a review.
@@ -27,7 +29,7 @@ pub(crate) fn is_review(group: &str, resource: &str) -> bool {
 
 pub(super) async fn serve(
     authenticator: &Authenticator,
-    authorization: &Authorization,
+    pipeline: &WritePipeline,
     context: &RequestContext,
     handler: &ResourceHandler,
     request: Request<Body>,
@@ -37,10 +39,13 @@ pub(super) async fn serve(
         return Err(Status::method_not_supported(&info.group, &info.resource, &info.verb));
     }
     let bytes = request_body::read(request).await?;
-    let mut review = decode::unstored(context, &bytes, (&info.group, &info.version, &handler.kind))?;
-    if info.group == "authorization.k8s.io" {
-        access::check(&handler.kind, &info.namespace, &review)?;
-    }
+    let (parameters, authorization) = (WriteParameters::parse(context)?, &pipeline.authorization);
+    let review = decode::unstored(context, &bytes, (&info.group, &info.version, &handler.kind))?;
+    let check = |review: &mut Value| match info.group.as_str() {
+        "authorization.k8s.io" => access::check(&handler.kind, &info.namespace, review),
+        _ => Ok(()),
+    };
+    let mut review = pipeline.admission.admit_unstored(context, Target::new(handler, context), &parameters, review, check).await?;
     let status = match info.resource.as_str() {
         "subjectaccessreviews" | "localsubjectaccessreviews" => access::subject(authorization, &review["spec"]).await?,
         "selfsubjectaccessreviews" => access::decide(authorization, &context.user, &review["spec"]).await?,

@@ -7,12 +7,12 @@ use crate::context::RequestContext;
 use crate::handlers::{ResourceHandler, ScalePaths, Target};
 use crate::http::{HandlerResult, request_body};
 use crate::object_meta;
-use crate::rest::WritePipeline;
 use crate::rest::options::WriteParameters;
 use crate::rest::pipeline::checks::{check_named, check_namespace};
 use crate::rest::pipeline::field_validation::{apply_field_validation, report_field_errors, unknown_field};
 use crate::rest::pipeline::{ManagedFields, Write};
 use crate::rest::verbs::Patch;
+use crate::rest::{Admission, WritePipeline, complete_unstored};
 use axum::body::Body;
 use http::{Request, StatusCode};
 use serde_json::{Map, Value, json};
@@ -68,6 +68,10 @@ async fn write(pipeline: &WritePipeline, context: &RequestContext, target: Targe
         let managed = old["metadata"].get("managedFields");
         before["metadata"]["managedFields"] = to_scale(managed, &path)?.into();
         let after = updated_scale(context, target, parameters, &before, sent)?;
+        let mut request = Admission::write_request(context, target, parameters, Some(Arc::new(before)), after);
+        complete_unstored(&mut request);
+        pipeline.admission.mutate(context, target.handler, &mut request).await?;
+        let after = request.object.unwrap_or_default();
         apply_to(target, paths, &mut new, &after)?;
         let managed = from_scale(managed, after["metadata"].get("managedFields"), &path, &target.handler.api_version())?;
         if let Some(metadata) = object_meta::metadata(&mut new) {
@@ -78,9 +82,10 @@ async fn write(pipeline: &WritePipeline, context: &RequestContext, target: Targe
         }
         Ok(Some(new))
     };
-    // Scaling is an ordinary update of the object's spec.
+    // Except for admission, scaling is an ordinary update of the object's spec.
     let plain = Target { subresource: "", ..target };
-    let write = Write { managed_fields: ManagedFields::Recorded, ..Write::new(context, plain, parameters) };
+    let scale_of = |object: &Value| scale(paths, object);
+    let write = Write { managed_fields: ManagedFields::Recorded, to_scale: Some(&scale_of), ..Write::new(context, plain, parameters) };
     let object = pipeline.update_object(write, make).await?;
     respond::unstored(context, target.handler, StatusCode::OK, &scale(paths, &*target.handler.stored_to_internal(&object).await?))
 }

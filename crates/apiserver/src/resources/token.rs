@@ -5,15 +5,14 @@ use crate::context::RequestContext;
 use crate::handlers::{ResourceHandler, Target};
 use crate::http::HandlerResult;
 use crate::object_meta;
+use crate::rest::WritePipeline;
 use crate::rest::options::WriteParameters;
 use crate::rest::pipeline::checks::check_namespace;
-use crate::rest::{Admission, WritePipeline};
 use crate::storage::Storage;
 use http::StatusCode;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-use tricorn_admission::Operation;
 use tricorn_meta::{FieldError, FieldPath, GroupVersionKind, Status, Timestamp};
 use tricorn_pki::{Claims, KubernetesClaims, Reference, ServiceAccountKey};
 
@@ -45,15 +44,12 @@ pub(super) async fn serve(
     let mut review = decode::unstored(context, bytes, ("authentication.k8s.io", "v1", "TokenRequest"))?;
     let target = Target::new(handler, context);
     check_namespace(target, &review)?;
-    let name = object_meta::text(&review, "name");
-    if !name.is_empty() && name != target.name {
-        let error = FieldError::invalid(&FieldPath::new("metadata.name"), name, "must match the service account name if specified");
-        return Err(Status::invalid("authentication.k8s.io", "TokenRequest", target.name, vec![error]));
-    }
     let account = pipeline.storage.registry.read(&handler.stored, target.namespace, target.name).await?;
-    let mut seconds = review["spec"]["expirationSeconds"].as_i64().unwrap_or(DEFAULT_SECONDS);
-    check(target, seconds)?;
-    pipeline.admission.admit_unstored(Admission::request(context, target, Operation::Create, parameters.dry_run), review.clone()).await?;
+    let seconds = |review: &Value| review["spec"]["expirationSeconds"].as_i64().unwrap_or(DEFAULT_SECONDS);
+    review["spec"]["expirationSeconds"] = seconds(&review).into();
+    let validate = |review: &mut Value| check(target, object_meta::text(review, "name"), seconds(review));
+    let mut review = pipeline.admission.admit_unstored(context, target, &parameters, review, validate).await?;
+    let mut seconds = seconds(&review);
     let requested: Vec<String> =
         review["spec"]["audiences"].as_array().into_iter().flatten().filter_map(|one| one.as_str().map(str::to_owned)).collect();
     let audiences = if requested.is_empty() { vec![issuer.name.clone()] } else { requested };
@@ -97,9 +93,12 @@ pub(super) async fn serve(
     respond::value(context, StatusCode::CREATED, &review)
 }
 
-fn check(target: Target<'_>, seconds: i64) -> Result<(), Status> {
+fn check(target: Target<'_>, name: &str, seconds: i64) -> Result<(), Status> {
     let path = FieldPath::new("spec.expirationSeconds");
     let error = match seconds {
+        _ if !name.is_empty() && name != target.name => {
+            FieldError::invalid(&FieldPath::new("metadata.name"), name, "must match the service account name if specified")
+        }
         MIN_SECONDS..=MAX_SECONDS => return Ok(()),
         ..MIN_SECONDS => FieldError::invalid(&path, seconds, "may not specify a duration less than 10 minutes"),
         _ => FieldError::invalid(&path, seconds, "may not specify a duration larger than 2^32 seconds"),

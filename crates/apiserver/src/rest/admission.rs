@@ -1,20 +1,24 @@
 //! Admission: the plugin chain, quota charging, and the checks that are not plugins, such as RBAC escalation prevention.
 
+use super::options::WriteParameters;
 use crate::admission::DynamicAdmission;
 use crate::auth::Authorization;
 use crate::blocking;
 use crate::context::RequestContext;
-use crate::handlers::Target;
+use crate::egress::Egress;
+use crate::handlers::{ResourceHandler, Target};
 use crate::object_meta;
 use crate::storage::Storage;
 use async_trait::async_trait;
 use serde_json::Value;
 use std::sync::Arc;
-use tricorn_admission::{AdmissionAttributes, Chain, ClusterReader, ObjectList, ObjectVisitor, Operation};
+use std::time::Instant;
+use tricorn_admission::{AdmissionAttributes, Chain, ClusterReader, ObjectList, ObjectVisitor, Operation, Phase, PluginSelection};
 use tricorn_authz::{Attributes, Outcome};
 use tricorn_meta::{FieldError, Status};
 use tricorn_registry::{ExtraOps, Freshness, ListOutcome, ListQuery, Object};
 use tricorn_schema::kinds::{ADMIN_ACCESS_LABEL, admin_access_error};
+use tricorn_schema::{definition_name, definitions};
 
 /// The admission chain, and the view of the cluster that its plugins read.
 pub(crate) struct Admission {
@@ -25,45 +29,99 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    pub(crate) fn new(storage: Arc<Storage>, authorization: Arc<Authorization>, dynamic: DynamicAdmission) -> Self {
-        Self { chain: Chain::builtin(), dynamic, storage, authorization }
+    pub(crate) fn new(storage: Arc<Storage>, authorization: Arc<Authorization>, egress: &Arc<Egress>, selection: &PluginSelection) -> Self {
+        let dynamic = DynamicAdmission::new(storage.clone(), egress, selection);
+        let metrics = dynamic.metrics.clone();
+        let observer = move |name, phase, operation, is_rejected, took| metrics.plugin(name, phase, operation, is_rejected, took);
+        Self { chain: Chain::new(selection, Box::new(observer)), dynamic, storage, authorization }
     }
 
-    /// Builds an admission request without objects.
-    pub(crate) fn request<'a>(
+    /// Builds an admission request without objects or options.
+    pub(crate) fn request<'a>(context: &'a RequestContext, target: Target<'a>, operation: Operation) -> AdmissionAttributes<'a> {
+        let Target { handler, subresource, namespace, name } = target;
+        let namespace = if handler.is("", "namespaces") { name } else { namespace };
+        let kind = handler.resource.subresource(subresource).map_or_else(|| handler.gvk(), |subresource| subresource.kind.clone());
+        AdmissionAttributes { subresource, ..AdmissionAttributes::new(operation, kind, handler.gvr(), namespace, name, &context.user) }
+    }
+
+    /// Builds the admission request that creates `object`, or updates `old_object` to it.
+    pub(crate) fn write_request<'a>(
         context: &'a RequestContext,
         target: Target<'a>,
-        operation: Operation,
-        dry_run: bool,
+        parameters: &'a WriteParameters,
+        old_object: Option<Arc<Value>>,
+        object: Value,
     ) -> AdmissionAttributes<'a> {
-        let handler = target.handler;
-        let namespace = if handler.is("", "namespaces") { target.name } else { target.namespace };
-        let mut request = AdmissionAttributes::new(operation, handler.gvk(), handler.gvr(), namespace, target.name, context.user.as_ref());
-        request.subresource = target.subresource;
-        request.dry_run = dry_run;
-        request
+        let operation = if old_object.is_some() { Operation::Update } else { Operation::Create };
+        let request = Self::request(context, target, operation);
+        AdmissionAttributes { object: Some(object), old_object, options: Some(parameters), dry_run: parameters.dry_run, ..request }
     }
 
     /// Runs the mutating plugins, policies and webhooks.
-    pub(crate) async fn mutate(&self, context: &RequestContext, request: &mut AdmissionAttributes<'_>) -> Result<(), Status> {
-        self.chain.mutate(request, self).await?;
-        if self.dynamic.may_mutate(request) { self.dynamic.mutate(context, request, &self.chain, self).await } else { Ok(()) }
+    pub(crate) async fn mutate(
+        &self,
+        context: &RequestContext,
+        handler: &ResourceHandler,
+        request: &mut AdmissionAttributes<'_>,
+    ) -> Result<(), Status> {
+        let start = Instant::now();
+        let mut result = self.chain.mutate(request, self).await;
+        if result.is_ok() && self.dynamic.may_mutate(request) {
+            result = self.dynamic.mutate(context, handler, request, &self.chain, self).await;
+        }
+        self.dynamic.metrics.step(Phase::Mutating, request.operation, result.is_err(), start.elapsed());
+        report(context, request, result)
     }
 
-    /// Runs the validating plugins, policies and webhooks, and passes the plugins' warnings and audit annotations on to `context`.
-    pub(crate) async fn validate(&self, context: &RequestContext, request: &mut AdmissionAttributes<'_>) -> Result<(), Status> {
-        let verdict = self.chain.validate(request, self).await;
-        context.with_audit(|record| request.annotations.iter().for_each(|(key, value)| record.annotate(*key, value)));
-        verdict?;
-        request.warnings.drain(..).for_each(|text| context.warn(text));
-        if self.dynamic.may_validate(request) { self.dynamic.validate(context, request, self).await } else { Ok(()) }
+    /// Runs the validating plugins, policies and webhooks.
+    pub(crate) async fn validate(
+        &self,
+        context: &RequestContext,
+        handler: &ResourceHandler,
+        request: &mut AdmissionAttributes<'_>,
+    ) -> Result<(), Status> {
+        let start = Instant::now();
+        let result = self.chain.validate(request, self).await;
+        let mut result = report(context, request, result);
+        if result.is_ok() && self.dynamic.may_validate(request) {
+            // The pipeline has removed the resourceVersion, which is not stored, but webhooks and policies expect it.
+            let version = object_meta::get(request.old_object(), "resourceVersion").cloned();
+            set_resource_version(request, version);
+            result = self.dynamic.validate(context, handler, request, self).await;
+            set_resource_version(request, None);
+        }
+        self.dynamic.metrics.step(Phase::Validating, request.operation, result.is_err(), start.elapsed());
+        result
     }
 
-    /// Admits an object that is never stored, such as a Binding or PodExecOptions, and returns it as mutated.
-    pub(crate) async fn admit_unstored(&self, mut request: AdmissionAttributes<'_>, object: Value) -> Result<Value, Status> {
-        request.object = Some(object);
-        self.chain.mutate(&mut request, self).await?;
-        self.chain.validate(&mut request, self).await?;
+    /// Admits the creation of an object that is never stored, such as a Binding or a review, and returns it as mutated. `check` validates
+    /// it between the two phases.
+    pub(crate) async fn admit_unstored(
+        &self,
+        context: &RequestContext,
+        target: Target<'_>,
+        parameters: &WriteParameters,
+        object: Value,
+        check: impl FnOnce(&mut Value) -> Result<(), Status>,
+    ) -> Result<Value, Status> {
+        let mut request = Self::write_request(context, target, parameters, None, object);
+        complete_unstored(&mut request);
+        self.mutate(context, target.handler, &mut request).await?;
+        request.object.as_mut().map(check).transpose()?;
+        self.validate(context, target.handler, &mut request).await?;
+        Ok(request.object.unwrap_or_default())
+    }
+
+    /// Admits an exec, attach, port-forward or proxy request. `options` are the fields of its PodExecOptions or the like. Returns them as
+    /// mutated.
+    pub(crate) async fn admit_connect(&self, context: &RequestContext, target: Target<'_>, options: Value) -> Result<Value, Status> {
+        if !context.query.all("dryRun").is_empty() && target.subresource != "proxy" {
+            return Err(Status::bad_request("dryRun is not supported"));
+        }
+        let mut request = AdmissionAttributes { object: Some(options), ..Self::request(context, target, Operation::Connect) };
+        complete_unstored(&mut request);
+        self.mutate(context, target.handler, &mut request).await?;
+        self.validate(context, target.handler, &mut request).await?;
         Ok(request.object.unwrap_or_default())
     }
 
@@ -154,6 +212,36 @@ impl Admission {
             Ok(object) => Ok(Some(object.shared_value())),
             Err(err) if err.is_not_found() => Ok(None),
             Err(err) => Err(err),
+        }
+    }
+}
+
+/// Passes the plugins' audit annotations on to `context`, and their warnings too unless they rejected the request.
+fn report(context: &RequestContext, request: &mut AdmissionAttributes<'_>, result: Result<(), Status>) -> Result<(), Status> {
+    context.with_audit(|record| request.annotations.iter().for_each(|(key, value)| record.annotate(*key, value)));
+    result.inspect(|()| request.warnings.drain(..).for_each(|text| context.warn(text)))
+}
+
+/// Sets or removes the resourceVersion of an update's new object.
+fn set_resource_version(request: &mut AdmissionAttributes<'_>, version: Option<Value>) {
+    if let Some(metadata) = request.object.as_mut().filter(|_| request.operation == Operation::Update).and_then(object_meta::metadata) {
+        object_meta::put_field(metadata, "resourceVersion", version);
+    }
+}
+
+/// Gives the objects of a kind that is not stored their type, and the form that Go would serialize. A new one gets the request's namespace.
+pub(crate) fn complete_unstored(request: &mut AdmissionAttributes<'_>) {
+    let kind = &request.kind;
+    let node = definitions().node(&definition_name(&kind.group, &kind.version, &kind.kind));
+    for object in request.object.iter_mut().chain(request.old_object.iter_mut().map(Arc::make_mut)) {
+        tricorn_meta::json::set(object, "kind", kind.kind.as_str());
+        tricorn_meta::json::set(object, "apiVersion", kind.api_version());
+        if request.operation == Operation::Create && !request.namespace.is_empty() && object_meta::text(object, "namespace").is_empty() {
+            tricorn_meta::json::set(object, "metadata.namespace", request.namespace);
+        }
+        if let Some(node) = node {
+            tricorn_schema::prune(node, object);
+            tricorn_schema::normalize(node, object);
         }
     }
 }

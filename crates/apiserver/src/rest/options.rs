@@ -2,8 +2,9 @@
 
 use crate::context::RequestContext;
 use crate::http::Query;
-use serde_json::Value;
+use serde_json::{Map, Value, json};
 use std::num::IntErrorKind;
+use tricorn_admission::{Operation, RequestOptions};
 use tricorn_meta::{FieldError, FieldPath, Reason, Status};
 use tricorn_registry::{ContinueToken, Freshness};
 
@@ -16,9 +17,12 @@ pub(crate) enum FieldValidation {
 }
 
 /// Options that create, update and patch share.
+#[derive(Debug)]
 pub(crate) struct WriteParameters {
     pub dry_run: bool,
     pub field_validation: FieldValidation,
+    /// Whether the client named a field validation.
+    named_validation: bool,
     pub field_manager: String,
     /// Whether the client named its field manager.
     pub named_manager: bool,
@@ -32,7 +36,14 @@ impl WriteParameters {
     /// The options of the server's own writes.
     pub(crate) fn internal() -> Self {
         let field_manager = "kube-apiserver".to_owned();
-        Self { dry_run: false, field_validation: FieldValidation::Ignore, field_manager, named_manager: true, force: false }
+        Self {
+            dry_run: false,
+            field_validation: FieldValidation::Ignore,
+            named_validation: false,
+            field_manager,
+            named_manager: true,
+            force: false,
+        }
     }
 
     pub(crate) fn parse(context: &RequestContext) -> Result<Self, Status> {
@@ -63,11 +74,31 @@ impl WriteParameters {
         Ok(Self {
             dry_run,
             field_validation,
+            named_validation: query.get("fieldValidation").is_some(),
             field_manager: named.unwrap_or(if default.is_empty() { "unknown" } else { default }).chars().take(MAX_MANAGER_BYTES).collect(),
             named_manager: named.is_some(),
             force: query.flag("force"),
         })
     }
+}
+
+impl RequestOptions for WriteParameters {
+    /// A patch appears as the create or update that it amounts to.
+    fn to_json(&self, operation: Operation) -> Value {
+        let kind = if operation == Operation::Create { "CreateOptions" } else { "UpdateOptions" };
+        let validation = self.named_validation.then(|| json!(format!("{:?}", self.field_validation)));
+        options_json(
+            kind,
+            self.dry_run,
+            [("fieldManager", self.named_manager.then(|| json!(self.field_manager))), ("fieldValidation", validation)],
+        )
+    }
+}
+
+/// Options of this kind, with those of `fields` that are set.
+fn options_json<const N: usize>(kind: &str, dry_run: bool, fields: [(&str, Option<Value>); N]) -> Value {
+    let common = [("kind", Some(json!(kind))), ("apiVersion", Some(json!("meta.k8s.io/v1"))), ("dryRun", dry_run.then(|| json!(["All"])))];
+    Value::Object(common.into_iter().chain(fields).filter_map(|(name, value)| Some((name.to_owned(), value?))).collect())
 }
 
 /// Validates a field manager's name.
@@ -231,13 +262,30 @@ pub(crate) enum Propagation {
 pub(crate) struct DeleteParameters {
     pub grace_seconds: Option<i64>,
     pub propagation: Option<Propagation>,
-    /// Whether the client sent `orphanDependents: false`, the legacy form of a cascading deletion.
-    pub cascades: bool,
+    /// The legacy form of `propagation`, if the client used it.
+    pub orphan_dependents: Option<bool>,
     pub uid: Option<String>,
     pub resource_version: Option<String>,
     pub dry_run: bool,
     /// A condition to add to the object's status in the same write.
     pub condition: Option<Value>,
+    /// Whether the deletion has passed admission in another form, as an Eviction.
+    pub is_admitted: bool,
+}
+
+impl RequestOptions for DeleteParameters {
+    fn to_json(&self, _: Operation) -> Value {
+        let preconditions = [("uid", &self.uid), ("resourceVersion", &self.resource_version)].into_iter();
+        let preconditions: Map<_, _> = preconditions.filter_map(|(name, value)| Some((name.to_owned(), json!(value.as_ref()?)))).collect();
+        let policy = self.propagation.filter(|_| self.orphan_dependents.is_none());
+        let fields = [
+            ("gracePeriodSeconds", self.grace_seconds.map(Value::from)),
+            ("preconditions", (!preconditions.is_empty()).then(|| preconditions.into())),
+            ("orphanDependents", self.orphan_dependents.map(Value::from)),
+            ("propagationPolicy", policy.map(|policy| json!(format!("{policy:?}")))),
+        ];
+        options_json("DeleteOptions", self.dry_run, fields)
+    }
 }
 
 impl DeleteParameters {
@@ -279,11 +327,12 @@ impl DeleteParameters {
         Ok(Self {
             grace_seconds,
             propagation,
-            cascades: orphan == Some(false),
+            orphan_dependents: orphan,
             uid: precondition("uid"),
             resource_version: precondition("resourceVersion"),
             dry_run,
             condition: None,
+            is_admitted: false,
         })
     }
 }

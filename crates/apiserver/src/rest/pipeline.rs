@@ -1,14 +1,15 @@
 //! The write pipeline that every create, update, patch and apply goes through.
 //!
-//! The verb decodes and prunes the object. The pipeline then defaults and prepares it, records field ownership, runs the shared stages of
-//! `admit_and_validate`, converts it to the storage version, and writes it in one transaction with its quota charges. Until that
-//! conversion, objects are in the resource's internal version.
+//! The verb decodes and prunes the object. `mutate` defaults it, records field ownership and runs mutating admission. Only then does the
+//! server set what it owns, such as the UID, the generation and a new object's status, so admission cannot forge those. `validate` allocates,
+//! validates and runs validating admission. The object is converted to the storage version, and written in one transaction with its quota
+//! charges. Until that conversion, objects are in the resource's internal version.
 
 pub(crate) mod checks;
 pub(crate) mod field_validation;
 mod managed_fields;
 
-use super::admission::Admission;
+use super::admission::{Admission, complete_unstored};
 use super::options::WriteParameters;
 use crate::allocator::{HeldAllocations, ServiceAllocator, ServiceWrite};
 use crate::auth::Authorization;
@@ -19,12 +20,12 @@ use crate::handlers::custom::crd;
 use crate::handlers::warnings::{AFTER_ADMISSION, dedup_owner_references};
 use crate::object_meta;
 use crate::storage::Storage;
-use checks::{check_identity, invalid, is_unchanged};
+use checks::{check_admitted, check_identity, invalid, is_unchanged};
 use futures::future::BoxFuture;
 use serde_json::Value;
 use std::sync::Arc;
 use tokio::sync::Mutex;
-use tricorn_admission::{AdmissionAttributes, Operation};
+use tricorn_admission::AdmissionAttributes;
 use tricorn_meta::Status;
 use tricorn_registry::{Object, UpdateAction, WriteOptions};
 
@@ -49,12 +50,15 @@ pub(crate) struct Write<'a> {
     pub target: Target<'a>,
     pub parameters: &'a WriteParameters,
     pub managed_fields: ManagedFields,
+    /// Set for a write to the `scale` subresource, where admission sees only the Scale that this derives from an object. The caller runs
+    /// the mutating phase.
+    pub to_scale: Option<&'a (dyn Fn(&Value) -> Value + Sync)>,
 }
 
 impl<'a> Write<'a> {
     /// A write whose field ownership the pipeline records.
     pub(crate) fn new(context: &'a RequestContext, target: Target<'a>, parameters: &'a WriteParameters) -> Self {
-        Self { context, target, parameters, managed_fields: ManagedFields::Record }
+        Self { context, target, parameters, managed_fields: ManagedFields::Record, to_scale: None }
     }
 
     /// Whether to retry without `managedFields`, which can be larger than the rest of the object. An apply depends on them, so it is not
@@ -110,6 +114,11 @@ impl WritePipeline {
         if object_meta::text(&value, "resourceVersion").parse::<u64>().is_ok_and(|version| version != 0) {
             return Err(Status::bad_request("resourceVersion should not be set on objects to be created"));
         }
+        object_meta::wipe(&mut value);
+        let name = object_meta::text(&value, "name").to_owned();
+        let mut value = self.mutate(Write { target: Target { name: &name, ..write.target }, ..write }, None, value).await?;
+        check_admitted(write.target, None, &mut value)?;
+        write.target.handler.warn_early(write.context, &value);
         object_meta::create(&mut value, object_meta::now());
         let base =
             if object_meta::text(&value, "name").is_empty() { object_meta::text(&value, "generateName").to_owned() } else { String::new() };
@@ -126,13 +135,7 @@ impl WritePipeline {
     fn create_named<'a>(&'a self, write: Write<'a>, mut value: Value) -> BoxFuture<'a, Result<Arc<Object>, Status>> {
         Box::pin(async move {
             let handler = write.target.handler;
-            // Some defaults depend on the name.
-            handler.default(&mut value);
-            handler.warn_early(write.context, &value);
-            if !write.context.is_patch() {
-                dedup_owner_references(write.context, &mut value, "");
-            }
-            self.prepare(write, None, &mut value).await;
+            handler.prepare_for_create(&mut value);
             handler.set_transition_times(&mut value, &Value::Null, "", object_meta::now());
             if handler.is("certificates.k8s.io", "certificatesigningrequests") {
                 object_meta::requester(&mut value, &write.context.user);
@@ -142,7 +145,7 @@ impl WritePipeline {
             let write = Write { target: Target { name: &name, ..write.target }, ..write };
             let mut held = HeldAllocations::default();
             let created = async {
-                let finished = self.admit_and_validate(write, None, value, &mut held).await;
+                let finished = self.validate(write, None, value, &mut held).await;
                 let mut request = self.allocator.release_on_error(finished, &mut held).await?;
                 request.object = Some(handler.internal_to_storage(request.object.take().unwrap_or_default()).await?);
                 let mut write = write;
@@ -178,20 +181,25 @@ impl WritePipeline {
             .await
     }
 
-    /// Applies the kind's strategy and records field ownership. Values that the strategy only fills in get no owner.
-    async fn prepare(&self, write: Write<'_>, old: Option<&Value>, new: &mut Value) {
-        let (handler, subresource) = (write.target.handler, write.target.subresource);
-        let only_fills_in = handler.only_fills_in(subresource, old.is_none());
-        if only_fills_in {
-            self.record_managed_fields(write, old, new).await;
-        }
-        match old {
-            None => handler.prepare_for_create(new),
-            Some(old) => handler.prepare_for_update(new, old, subresource),
-        }
-        if !only_fills_in {
-            self.record_managed_fields(write, old, new).await;
-        }
+    /// The first stages of every write: defaulting, field ownership and mutating admission. What admission adds has no owner.
+    fn mutate<'a>(&'a self, write: Write<'a>, old: Option<&'a Arc<Value>>, mut new: Value) -> BoxFuture<'a, Result<Value, Status>> {
+        Box::pin(async move {
+            let Write { context, target, parameters, .. } = write;
+            target.handler.default(&mut new);
+            target.handler.translate_input(&mut new, target.subresource, old.is_none());
+            if !context.is_patch() {
+                dedup_owner_references(context, &mut new, "");
+            }
+            self.record_managed_fields(write, old.map(Arc::as_ref), &mut new).await;
+            if write.to_scale.is_some() {
+                return Ok(new);
+            }
+            let mut request = Admission::write_request(context, target, parameters, old.cloned(), new);
+            self.admission.mutate(context, target.handler, &mut request).await?;
+            let mut new = request.object.unwrap_or_default();
+            dedup_owner_references(context, &mut new, AFTER_ADMISSION);
+            Ok(new)
+        })
     }
 
     async fn record_managed_fields(&self, write: Write<'_>, old: Option<&Value>, new: &mut Value) {
@@ -221,27 +229,17 @@ impl WritePipeline {
         }
     }
 
-    /// The stages that every create, update, patch and apply goes through, in order. The result holds the admitted object.
-    async fn admit_and_validate<'a>(
+    /// The last stages of every write: allocation, validation and validating admission. The result holds the admitted object.
+    async fn validate<'a>(
         &self,
         write: Write<'a>,
         old: Option<&Arc<Value>>,
-        new: Value,
+        mut new: Value,
         held: &mut HeldAllocations,
     ) -> Result<AdmissionAttributes<'a>, Status> {
         let Write { context, target, parameters, .. } = write;
         let Target { handler, subresource, .. } = target;
         let stored = old.map(Arc::as_ref);
-        let operation = if old.is_some() { Operation::Update } else { Operation::Create };
-        let mut request = Admission::request(context, target, operation, parameters.dry_run);
-        request.object = Some(new);
-        request.old_object = old.cloned();
-
-        self.admission.mutate(context, &mut request).await?;
-        let mut new = request.object.take().unwrap_or_default();
-        handler.recompute_after_admission(&mut new, stored, subresource);
-        dedup_owner_references(context, &mut new, AFTER_ADMISSION);
-
         self.admission.check_escalation(context, target, stored, &new).await?;
         self.allocator.allocate(ServiceWrite { target, options: write.options() }, stored, &mut new, held).await?;
         handler.normalize(&mut new);
@@ -258,8 +256,15 @@ impl WritePipeline {
         }
         handler.warn(context, subresource, &new, stored);
 
-        request.object = Some(new);
-        self.admission.validate(context, &mut request).await?;
+        let mut request = Admission::write_request(context, target, parameters, old.cloned(), new);
+        if let Some(to_scale) = write.to_scale {
+            let (old, new) = (Arc::new(to_scale(request.old_object())), to_scale(request.new_object()));
+            let mut of_scale = Admission::write_request(context, Target { subresource: "scale", ..target }, parameters, Some(old), new);
+            complete_unstored(&mut of_scale);
+            Box::pin(self.admission.validate(context, handler, &mut of_scale)).await?;
+        } else {
+            self.admission.validate(context, handler, &mut request).await?;
+        }
         Ok(request)
     }
 
@@ -327,22 +332,18 @@ impl WritePipeline {
         write: Write<'a>,
         old: &'a Arc<Object>,
         before: &'a Arc<Value>,
-        mut new: Value,
+        new: Value,
         attempt: &'a mut UpdateState,
     ) -> BoxFuture<'a, Result<UpdateAction, Status>> {
         Box::pin(async move {
-            let Write { context, target, .. } = write;
-            let handler = target.handler;
+            let (target, handler) = (write.target, write.target.handler);
             check_identity(write, old, &new)?;
+            let mut new = self.mutate(write, Some(before), new).await?;
+            check_admitted(target, Some(old), &mut new)?;
             object_meta::update(&mut new, before, target.subresource);
-            handler.default(&mut new);
-            if !context.is_patch() {
-                dedup_owner_references(context, &mut new, "");
-            }
-            self.prepare(write, Some(before), &mut new).await;
-            // After ownership has been recorded, so that these timestamps get no owner.
+            handler.prepare_for_update(&mut new, before, target.subresource);
             handler.set_transition_times(&mut new, before, target.subresource, object_meta::now());
-            let mut request = self.admit_and_validate(write, Some(before), new, &mut attempt.held).await?;
+            let mut request = self.validate(write, Some(before), new, &mut attempt.held).await?;
             if object_meta::is_terminating(before) && object_meta::is_removable(request.new_object()) {
                 let step = self.allocator.delete_step(target, old).await?;
                 if matches!(step, UpdateAction::Delete) {

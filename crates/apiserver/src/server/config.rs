@@ -7,6 +7,7 @@ use crate::handlers::RuntimeConfig;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
+use tricorn_admission::PluginSelection;
 use tricorn_pki::{RotatingIdentity, ServiceAccountKey, Verifier};
 
 /// The credentials with which the API server passes users on to extension API servers.
@@ -72,6 +73,8 @@ pub struct ApiServerConfig {
     pub anonymous: bool,
     /// Which beta versions are served.
     pub runtime_config: RuntimeConfig,
+    /// Which admission plugins run.
+    pub admission_plugins: PluginSelection,
     /// The audit policy and backends, if auditing is on.
     pub audit: Option<Arc<Audit>>,
     /// The origins that CORS allows.
@@ -124,6 +127,7 @@ impl ApiServerConfig {
             extra_routes: axum::Router::new(),
             anonymous: true,
             runtime_config: RuntimeConfig::default(),
+            admission_plugins: PluginSelection::default(),
             audit: None,
             cors_allowed_origins: Vec::new(),
             goaway_chance: 0.0,

@@ -39,10 +39,17 @@ pub(super) fn prepare_status(new: &mut Value, old: &Value) {
     let class = qos_class(old);
     if let Some(status) = new.get_mut("status").and_then(Value::as_object_mut) {
         status.entry("qosClass").or_insert_with(|| Value::from(class));
-        sync_singular_and_plural(status, "podIP", "podIPs", |address| json!({"ip": address}));
     }
+    sync_addresses(new);
     if let (Some(status), Some(previous)) = (new.get_mut("status"), old.get("status")) {
         keep_observed_generation(status, previous);
+    }
+}
+
+/// Makes `podIP` and `podIPs` agree.
+pub(super) fn sync_addresses(pod: &mut Value) {
+    if let Some(status) = pod.get_mut("status").and_then(Value::as_object_mut) {
+        sync_singular_and_plural(status, "podIP", "podIPs", |address| json!({"ip": address}));
     }
 }
 

@@ -59,6 +59,20 @@ pub fn has_generation(group: &str, kind: &str) -> bool {
     }
 }
 
+/// Translates shorthand in what a client sent, such as a Secret's `stringData`. Upstream does this while it decodes, so the client owns the
+/// result and mutating admission sees it. Preparation repeats it for what admission adds.
+pub fn translate_input(group: &str, kind: &str, object: &mut Value, subresource: &str, is_new: bool) {
+    match (group, kind, subresource) {
+        ("", "Secret", "") => core::merge_string_data(object),
+        ("", "Node", "") => node::prepare(object),
+        ("", "Pod", "status") => pod::sync_addresses(object),
+        ("", "Service", "status") => service::prepare_status(object),
+        // The creator owns the template generation annotation, and later writers do not.
+        ("apps", "DaemonSet", "") if is_new => workload::update_template_generation(object, None),
+        _ => {}
+    }
+}
+
 /// Sets the status, generation and kind-specific fields of a new object. It must already be defaulted, and have its name, namespace and
 /// UID.
 pub fn prepare_for_create(group: &str, kind: &str, object: &mut Value) {
@@ -90,7 +104,7 @@ pub fn prepare_for_create(group: &str, kind: &str, object: &mut Value) {
 }
 
 /// Restores the fields that an update through `subresource` (`None` for the main resource) cannot change. The generation is left as it was,
-/// because it is updated after admission.
+/// for [`update_generation`].
 pub fn prepare_for_update(group: &str, kind: &str, new: &mut Value, old: &Value, subresource: Option<&str>) {
     match subresource {
         Some("status") => only_status(group, kind, new, old),

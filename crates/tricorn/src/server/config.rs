@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tricorn_apiserver::{AllowedOrigin, ApiServerConfig, Audit, RuntimeConfig};
+use tricorn_apiserver::{AllowedOrigin, ApiServerConfig, Audit, PluginSelection, RuntimeConfig};
 use tricorn_cluster::join::ServerJoinConfig;
 use tricorn_cluster::protocol::{Addon, NetworkSettings};
 use tricorn_store::{AutoCompaction, Timing};
@@ -52,6 +52,7 @@ pub struct Config {
 /// The API server's settings that come from flags. [`ApiServerConfig`] documents each.
 pub struct ApiSettings {
     pub encryption: EncryptionFile,
+    pub admission_plugins: PluginSelection,
     pub audit: Option<Arc<Audit>>,
     pub priority_and_fairness: bool,
     pub max_reading_requests: usize,
@@ -64,6 +65,7 @@ pub struct ApiSettings {
 impl ApiSettings {
     pub(super) fn apply_to(&self, defaults: ApiServerConfig) -> ApiServerConfig {
         ApiServerConfig {
+            admission_plugins: self.admission_plugins.clone(),
             audit: self.audit.clone(),
             priority_and_fairness: self.priority_and_fairness,
             max_reading_requests: self.max_reading_requests,

@@ -44,6 +44,19 @@ impl CustomKind {
         self.schema.node()
     }
 
+    /// The resource in all its versions, served or not.
+    pub(crate) fn versions(&self) -> impl Iterator<Item = &Resource> {
+        self.schemas.iter().map(|schema| &schema.resource)
+    }
+
+    /// Applies the defaults of the version that `value` is in, which may be any.
+    pub(crate) fn default_in_own_version(&self, value: &mut Value) {
+        normalize_metadata(value);
+        if let Some(schema) = self.defaults_of(object_meta::api_version(value)) {
+            custom::apply_defaults(schema, value);
+        }
+    }
+
     /// The schema of another version, served or not.
     pub(crate) fn node_in(&self, api_version: &str) -> Option<SchemaNode<'_>> {
         let is_of_group = gvk::split_api_version(api_version).0 == self.schema.resource.group;

@@ -130,12 +130,12 @@ pub(crate) fn precondition_failed(target: Target<'_>, what: &str, wanted: &str, 
 /// Rejects an update whose UID or `resourceVersion` does not match the stored object.
 pub(super) fn check_identity(write: Write<'_>, old: &Object, new: &Value) -> Result<(), Status> {
     let handler = write.target.handler;
-    let (name, uid, version) = (old.name(), object_meta::text(new, "uid"), object_meta::text(new, "resourceVersion"));
+    let (name, uid) = (old.name(), object_meta::text(new, "uid"));
     let is_other_uid = !uid.is_empty() && uid != old.uid();
     if is_other_uid && !write.context.is_patch() {
         return Err(precondition_failed(write.target, "UID", uid, old.uid()));
     }
-    if !version.is_empty() && version != "0" && version != old.revision().to_string() {
+    if is_other_version(old, new) {
         return Err(Status::modified(&handler.group, &handler.plural, name));
     }
     if is_other_uid {
@@ -144,6 +144,33 @@ pub(super) fn check_identity(write: Write<'_>, old: &Object, new: &Value) -> Res
         return Err(invalid(write.target, vec![error]));
     }
     Ok(())
+}
+
+/// Rejects an object whose namespace, name, UID or `resourceVersion` mutating admission has changed, and restores a namespace that it
+/// removed. It may name an object only if the URL does not.
+pub(super) fn check_admitted(target: Target<'_>, old: Option<&Object>, new: &mut Value) -> Result<(), Status> {
+    check_namespace(target, new)?;
+    if object_meta::text(new, "namespace") != target.namespace
+        && let Some(metadata) = object_meta::metadata(new)
+    {
+        object_meta::put_field(metadata, "namespace", target.handler.namespaced.then(|| target.namespace.into()));
+    }
+    let immutable = |field: &str| {
+        let error = FieldError::invalid(&FieldPath::new("metadata").child(field), object_meta::text(new, field), "field is immutable");
+        Err(invalid(target, vec![error]))
+    };
+    let uid = object_meta::text(new, "uid");
+    match old {
+        _ if !target.name.is_empty() && object_meta::text(new, "name") != target.name => immutable("name"),
+        Some(old) if is_other_version(old, new) => Err(Status::modified(&target.handler.group, &target.handler.plural, target.name)),
+        Some(old) if !uid.is_empty() && uid != old.uid() => immutable("uid"),
+        _ => Ok(()),
+    }
+}
+
+fn is_other_version(old: &Object, new: &Value) -> bool {
+    let version = object_meta::text(new, "resourceVersion");
+    !matches!(version, "" | "0") && version.parse() != Ok(old.revision())
 }
 
 /// Whether a write would change nothing but timestamps in `managedFields`.

@@ -16,7 +16,7 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use tricorn_admission::Operation;
+use tricorn_admission::{AdmissionAttributes, Operation};
 use tricorn_meta::json::list;
 use tricorn_meta::{Status, StatusDetails, Timestamp};
 use tricorn_registry::{Object, Registry, UpdateAction, WriteOptions};
@@ -49,7 +49,7 @@ pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, ha
         return respond::status(context, StatusCode::OK, &Status::success(Some(details)));
     }
     // Upstream returns 202 only for `orphanDependents=false`, for compatibility with old clients.
-    let code = if !gone && parameters.cascades { StatusCode::ACCEPTED } else { StatusCode::OK };
+    let code = if !gone && parameters.orphan_dependents == Some(false) { StatusCode::ACCEPTED } else { StatusCode::OK };
     respond_with(context, handler, code, object).await
 }
 
@@ -65,10 +65,9 @@ pub(crate) fn delete_object<'a>(
         let last = &Mutex::new(None::<Arc<Object>>);
         let change = |old: Arc<Object>| async move {
             check_preconditions(target, &old, parameters)?;
-            let mut request = Admission::request(context, target, Operation::Delete, parameters.dry_run);
-            request.old_object = Some(handler.stored_to_internal(&old).await?);
-            pipeline.admission.mutate(context, &mut request).await?;
-            pipeline.admission.validate(context, &mut request).await?;
+            if !parameters.is_admitted {
+                admit(pipeline, context, target, &old, parameters).await?;
+            }
             let step = match plan(handler, &handler.with_current_schema(old.value()), parameters) {
                 UpdateAction::Delete => pipeline.allocator.delete_step(target, &old).await?,
                 // A full store rejects the write that marks the pod, and may stay full for as long as such pods exist.
@@ -111,6 +110,29 @@ pub(crate) async fn delete_with_definition(registry: &Registry, handler: &Resour
         Err(err) if !err.is_not_found() => Err(err),
         _ => Ok(()),
     }
+}
+
+/// Runs both phases of admission for a deletion.
+async fn admit(
+    pipeline: &WritePipeline,
+    context: &RequestContext,
+    target: Target<'_>,
+    old: &Arc<Object>,
+    parameters: &DeleteParameters,
+) -> Result<(), Status> {
+    let handler = target.handler;
+    let old_object = handler.stored_to_internal(old).await?;
+    // As upstream, the options show the grace period that the pod will get.
+    let of_pod =
+        is_pod(handler).then(|| DeleteParameters { grace_seconds: grace_seconds(handler, &old_object, parameters), ..parameters.clone() });
+    let mut request = AdmissionAttributes {
+        old_object: Some(old_object),
+        options: Some(of_pod.as_ref().unwrap_or(parameters)),
+        dry_run: parameters.dry_run,
+        ..Admission::request(context, target, Operation::Delete)
+    };
+    pipeline.admission.mutate(context, handler, &mut request).await?;
+    pipeline.admission.validate(context, handler, &mut request).await
 }
 
 /// Removes a pod that was just marked with no grace period, unless a finalizer has been added since. Returns its last state.

@@ -4,7 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use tricorn_apiserver::{AllowedOrigin, ApiServerConfig, Audit, AuditLog, AuditMode, AuditWebhook, Rotation, RuntimeConfig};
+use tricorn_apiserver::{
+    AllowedOrigin, ApiServerConfig, Audit, AuditLog, AuditMode, AuditWebhook, PluginSelection, Rotation, RuntimeConfig,
+};
 use tricorn_meta::time::parse_duration;
 
 use crate::server::{ApiSettings, EncryptionFile};
@@ -65,6 +67,12 @@ pub struct Flags {
     /// Beta API versions to serve, such as certificates.k8s.io/v1beta1=true for ClusterTrustBundles. Must be the same on all servers
     #[arg(long, env = "TRICORN_RUNTIME_CONFIG", value_name = "VERSION=BOOL,...")]
     runtime_config: Option<RuntimeConfig>,
+    /// Admission plugins to run besides the default ones, such as AlwaysPullImages. Must be the same on all servers
+    #[arg(long, env = "TRICORN_ENABLE_ADMISSION_PLUGINS", value_name = "PLUGIN", value_delimiter = ',')]
+    enable_admission_plugins: Vec<String>,
+    /// Default admission plugins not to run. Must be the same on all servers
+    #[arg(long, env = "TRICORN_DISABLE_ADMISSION_PLUGINS", value_name = "PLUGIN", value_delimiter = ',')]
+    disable_admission_plugins: Vec<String>,
 }
 
 fn probability(text: &str) -> Result<f64, String> {
@@ -75,6 +83,8 @@ fn probability(text: &str) -> Result<f64, String> {
 impl Flags {
     /// Reads the files that the flags name, so that an invalid one is refused before anything is created.
     pub async fn settings(self) -> Result<ApiSettings> {
+        let admission_plugins =
+            PluginSelection::new(self.enable_admission_plugins, self.disable_admission_plugins).map_err(anyhow::Error::msg)?;
         let log = self.audit_log_path.map(|path| AuditLog {
             path,
             mode: self.audit_log_mode,
@@ -90,6 +100,7 @@ impl Flags {
         };
         Ok(ApiSettings {
             encryption: EncryptionFile::read(self.encryption_provider_config).await?,
+            admission_plugins,
             audit,
             priority_and_fairness: self.enable_priority_and_fairness,
             max_reading_requests: usize::try_from(self.max_requests_inflight)?,
