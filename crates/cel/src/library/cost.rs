@@ -92,6 +92,12 @@ pub(super) fn check_bytes(bytes: usize) -> Result<(), Error> {
     if bytes > MAX_VALUE_BYTES { Err(Error::memory_limit()) } else { Ok(()) }
 }
 
+/// Appends to a result within the limits. The work counts at once, since the call may still fail with an error that `||` absorbs.
+pub(super) fn append(result: &mut String, text: &str) -> Result<(), Error> {
+    check_bytes(result.len() + text.len())?;
+    meter::scan(text.len()).map(|()| result.push_str(text))
+}
+
 /// Refuses to build a list of this length if it is too large.
 pub(super) fn check_items(items: usize) -> Result<(), Error> {
     check_bytes(items.saturating_mul(size_of::<Value<'_>>()))

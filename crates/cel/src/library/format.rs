@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::cost::check_bytes;
+use super::cost::{append, check_bytes, parses_argument};
 use super::strings::escape_letter;
 use crate::ast::{Expr, ExprKind};
 use crate::{Error, Issue, Overload, Type, Value, meter};
@@ -14,7 +14,7 @@ const MAX_PRECISION: usize = 255;
 const VALUE_STEPS: u64 = 20;
 
 pub(super) fn overloads() -> Vec<Overload> {
-    vec![Overload::member("format", [Type::String, Type::list(Type::Dyn)], Type::String, format).validate(validate)]
+    vec![parses_argument(Overload::member("format", [Type::String, Type::list(Type::Dyn)], Type::String, format).validate(validate))]
 }
 
 /// A `%` directive.
@@ -158,9 +158,7 @@ struct Output(String);
 
 impl Output {
     fn push(&mut self, text: &str) -> Result<(), Error> {
-        check_bytes(self.0.len() + text.len())?;
-        self.0.push_str(text);
-        Ok(())
+        append(&mut self.0, text)
     }
 
     fn clause(&mut self, clause: Clause, value: &Value<'_>) -> Result<(), Error> {
@@ -232,6 +230,7 @@ impl Output {
 
     /// Writes `text` like Go's `%q`, between `before` and `after`.
     fn quoted(&mut self, before: &str, text: &str, after: &str) -> Result<(), Error> {
+        meter::spend(text.len() as u64 / 2)?;
         self.0.extend([before, "\""]);
         for c in text.chars() {
             check_bytes(self.0.len())?;

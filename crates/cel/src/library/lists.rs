@@ -11,7 +11,7 @@ pub(super) fn overloads() -> Vec<Overload> {
     let search =
         |name, run: Run| cost::traverses_receiver(Overload::member(name, [Type::list(Type::Param("A")), Type::Param("A")], Type::Int, run));
     let flatten = |params: &[Type], result| {
-        Overload::member("flatten", params, result, flatten).estimate(estimate_flatten).cost_if_resolved(|args, _| {
+        Overload::member("flatten", params, result, flatten).unguarded().estimate(estimate_flatten).cost_if_resolved(|args, _| {
             new_list_cost(args[0].size(), args.get(1).and_then(|depth| depth.as_int().ok()).unwrap_or(1) as f64)
         })
     };

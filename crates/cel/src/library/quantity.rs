@@ -103,6 +103,9 @@ impl Quantity {
                 Self { digits: number.digits << (10 * power), is_small, ..number }.min(largest)
             }
         };
+        if !quantity.is_small && !text[..text.len() - suffix.len()].contains(|c: char| c.is_ascii_digit()) {
+            return Err("unable to parse numeric part of quantity".to_owned());
+        }
         let quantity = if quantity.is_small { quantity } else { quantity.in_nanos() };
         Ok(if text.starts_with('-') { quantity.negated() } else { quantity })
     }

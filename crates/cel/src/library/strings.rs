@@ -35,7 +35,7 @@ pub(super) fn overloads() -> Vec<Overload> {
         split(&[Text, Text, Int]),
         join(&[Type::list(Text)]),
         join(&[Type::list(Text), Text]),
-        Overload::global("strings.quote", [Text], Text, quote),
+        Overload::global("strings.quote", [Text], Text, quote).estimate(estimate_quote).cost(cost::one_pass),
     ]
 }
 
@@ -153,9 +153,8 @@ fn join<'a>(args: &[Value<'a>]) -> Result<Value<'a>, Error> {
     for (index, item) in args[0].as_list()?.iter().enumerate() {
         let item = item?;
         let Value::String(text) = &item else { return Err(Error::new(format!("join: invalid input: {item}"))) };
-        let separator = if index == 0 { "" } else { separator };
-        check_bytes(joined.len() + separator.len() + text.len())?;
-        joined.extend([separator, text]);
+        cost::append(&mut joined, if index == 0 { "" } else { separator })?;
+        cost::append(&mut joined, text)?;
     }
     Ok(joined.into())
 }
@@ -182,6 +181,11 @@ pub(super) fn escape_letter(c: char) -> Option<char> {
         '\\' | '"' => c,
         _ => return None,
     })
+}
+
+fn estimate_quote(call: &CallSite<'_>) -> Option<CallEstimate> {
+    let text = cost::first_size(call)?;
+    producing(text * Estimate::new(1, 2) + Estimate::exactly(2), text.scale(TRAVERSAL_COST))
 }
 
 fn quote<'a>(args: &[Value<'a>]) -> Result<Value<'a>, Error> {

@@ -97,6 +97,7 @@ fn lists_and_sets() {
         "[0.0 / 0.0, 2.0, 1.0].sort()[0] == 1.0",
         "[1, 2, 3].slice(1, 2) == [2] && [1, 2].reverse() == [2, 1] && [2, 1, 2].distinct() == [2, 1] && lists.range(2) == [0, 1]",
         "[[[1]], [[2], []]].flatten() == [[1], [2], []] && [[[1]], [[2], []]].flatten(2) == [1, 2]",
+        "dyn([1, 2]).flatten() == [1, 2]",
         "sets.contains([1, 2], [2]) && !sets.contains([2], [1, 2]) && sets.equivalent([1, 1], [1]) && !sets.intersects([1], [2])",
     ]);
     assert_errors(&[
@@ -234,6 +235,8 @@ fn costs_grow_with_the_arguments() {
     for (source, estimate, cost) in [
         ("self.text.replace('.', '--').trim()", 42, 12),
         ("self.text.split(',', 2).isSorted()", 3689348814741910552, 9),
+        ("strings.quote(self.text)", 12, 5),
+        ("self.text.format([])", 22, 5),
         ("self.text.indexOf('3')", 12, 4),
         ("self.text.findAll('[0-9]+')", 24, 8),
         ("self.list.join(', ')", 104, 7),
@@ -261,7 +264,7 @@ fn huge_results_are_refused_before_they_are_built() {
     assert_errors(&[
         ("large.replace('a', large)", &memory),
         ("lists.range(1000).map(i, '').join(large)", &memory),
-        ("'%s'.format([lists.range(1000).map(i, large)])", &memory),
+        ("[lists.range(1000)].map(l, l.map(i, '%s').join().format(l.map(i, large)))", &memory),
         ("(large + large).split('')", &memory),
         ("[lists.range(10000)].map(l, l.map(i, l).flatten())", &memory),
         ("lists.range(9223372036854775807)", &cost),
