@@ -1,10 +1,11 @@
 //! From source text to a syntax tree. The `cel` crate parses it, with the grammar and the error messages of cel-go.
 
+mod errors;
 mod macros;
 
 use cel::common::ast::{self as parsed, EntryExpr, IdedEntryExpr, IdedExpr, LiteralValue, SourceInfo};
-use cel::{ParseError, ParseErrors};
 
+use self::errors::{syntax_error, too_deep};
 use self::macros::Macros;
 use crate::ast::{Call, Entry, Expr, ExprKind, Field};
 use crate::{CompileError, Issue, Value};
@@ -12,6 +13,9 @@ use crate::{CompileError, Issue, Value};
 const MAX_SOURCE_CHARACTERS: usize = 100_000;
 /// How deep the tree may be, with its macros expanded. It bounds the stack of every later pass.
 pub(crate) const MAX_DEPTH: usize = 250;
+/// The parser takes up to 16 KiB of stack for each level of brackets. An expression that could have more levels gets a thread of its own.
+const MAX_INLINE_NESTING: usize = 24;
+const PARSER_STACK_BYTES: usize = 32 << 20;
 
 pub(crate) fn parse(source: &str) -> Result<Expr, CompileError> {
     let size = source.chars().count();
@@ -20,6 +24,17 @@ pub(crate) fn parse(source: &str) -> Result<Expr, CompileError> {
             "expression code point size exceeds limit: size: {size}, limit {MAX_SOURCE_CHARACTERS}"
         )));
     }
+    if source.matches(['(', '[', '{', '?']).count() <= MAX_INLINE_NESTING {
+        return parse_here(source);
+    }
+    std::thread::scope(|scope| {
+        let parser = std::thread::Builder::new().stack_size(PARSER_STACK_BYTES).spawn_scoped(scope, || parse_here(source));
+        let parser = parser.map_err(|error| CompileError::unlocated(&format!("failed to start the parser's thread: {error}")))?;
+        parser.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+fn parse_here(source: &str) -> Result<Expr, CompileError> {
     // The default environment has no macros. Ours are expanded below, so that their shape gives cel-go's costs.
     let parser = cel::Env::default().parser().enable_optional_syntax(true).max_recursion_depth(MAX_DEPTH as u16);
     let (tree, positions) = parser.parse_with_source_info(source).map_err(|errors| syntax_error(source, &errors))?;
@@ -29,31 +44,6 @@ pub(crate) fn parse(source: &str) -> Result<Expr, CompileError> {
         return Err(too_deep());
     }
     if converter.issues.is_empty() { Ok(expr) } else { Err(CompileError::from_issues(source, converter.issues)) }
-}
-
-fn too_deep() -> CompileError {
-    CompileError::unlocated("max recursion depth exceeded")
-}
-
-fn syntax_error(source: &str, ParseErrors { errors }: &ParseErrors) -> CompileError {
-    if errors.iter().any(|error| error.msg.contains("Recursion limit")) {
-        return too_deep();
-    }
-    // After a syntax error, the parser also complains about the parts of its tree that are missing.
-    let is_consequence =
-        |error: &&ParseError| ["No `", "Incomplete ", "unsupported ident"].iter().any(|start| error.msg.starts_with(start));
-    let mut causes: Vec<&ParseError> = errors.iter().filter(|error| !is_consequence(error)).collect();
-    if causes.is_empty() {
-        causes = errors.iter().collect();
-    }
-    let line_starts: Vec<usize> = [0].into_iter().chain(source.match_indices('\n').map(|(offset, _)| offset + 1)).collect();
-    // One bad character can be one error, so only those that are shown are located.
-    let issue = |(number, error): (usize, &ParseError)| {
-        let (line, column) = (error.pos.0.max(1).unsigned_abs() - 1, error.pos.1.max(1).unsigned_abs() - 1);
-        let start = line_starts.get(line).filter(|_| number < crate::error::MAX_REPORTED_ISSUES).copied().unwrap_or(source.len());
-        Issue::new(source[start..].char_indices().nth(column).map_or(source.len(), |(offset, _)| start + offset), error.msg.as_str())
-    };
-    CompileError::from_issues(source, causes.into_iter().enumerate().map(issue).collect())
 }
 
 struct Converter<'s> {

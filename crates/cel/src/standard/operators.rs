@@ -12,6 +12,7 @@ use crate::estimate::{TRAVERSAL_COST, scale};
 use crate::overload::Run;
 use crate::{CallEstimate, CallSite, Error, Estimate, MAX_VALUE_BYTES, Overload, Type, Value};
 
+/// The order is cel-go's: the first overload that fits an operand of unknown type decides that type.
 pub(super) fn overloads() -> Vec<Overload> {
     let (list, map) = (|| Type::list(A), || Type::map(A, B));
     let binary = |function, left, right, result, run: Run| Overload::global(function, [left, right], result, run).unguarded();
@@ -38,14 +39,17 @@ pub(super) fn overloads() -> Vec<Overload> {
         closed(op::ADD, list(), add).estimate(|site| Some(CallEstimate { cost: Estimate::exactly(1), ..estimate_concatenation(site)? })),
         concatenation(String),
         closed(op::ADD, Uint, add),
+        closed(op::SUBSTRACT, Double, subtract),
+        closed(op::SUBSTRACT, Duration, subtract),
+        closed(op::SUBSTRACT, Int, subtract),
         binary(op::SUBSTRACT, Timestamp, Duration, Timestamp, subtract),
         binary(op::SUBSTRACT, Timestamp, Timestamp, Duration, subtract),
+        closed(op::SUBSTRACT, Uint, subtract),
         binary(op::IN, A, list(), Bool, contains)
             .estimate(|site| estimated(site.args[1].size().scale(1.0)))
             .cost_if_resolved(|args, _| args[1].size()),
         binary(op::IN, A, map(), Bool, contains),
     ];
-    overloads.extend([Double, Duration, Int, Uint].map(|ty| closed(op::SUBSTRACT, ty, subtract)));
     overloads.extend([Double, Int, Uint].map(|ty| closed(op::MULTIPLY, ty, multiply)));
     overloads.extend([Double, Int, Uint].map(|ty| closed(op::DIVIDE, ty, divide)));
     overloads.extend([Int, Uint].map(|ty| closed(op::MODULO, ty, modulo)));
