@@ -6,6 +6,7 @@ use ahash::AHashMap;
 use cel::common::ast::operators::{INDEX, OPT_INDEX, OPT_SELECT};
 
 use crate::ast::{Expr, ExprKind};
+use crate::types::MAX_NAME_BYTES;
 use crate::value::{JSON_PATCH, OBJECT};
 use crate::{CompileError, Estimate, Overload, Program, Schema, Type, check, estimate, library, parse, standard};
 
@@ -91,7 +92,7 @@ impl Env {
             JSON_PATCH if self.mutation => {
                 Type::object(name, [("op", Type::String), ("path", Type::String), ("from", Type::String), ("value", Type::Dyn)])
             }
-            _ if self.mutation && name.split('.').next() == Some(OBJECT) => Type::open_object(name),
+            _ if self.mutation && name.len() <= MAX_NAME_BYTES && name.split('.').next() == Some(OBJECT) => Type::open_object(name),
             _ => Type::Opaque(library::TYPE_NAMES.iter().find(|known| **known == name)?),
         })
     }

@@ -20,6 +20,8 @@ mod program;
 pub mod regex;
 mod schema;
 mod standard;
+#[cfg(test)]
+mod tests;
 mod time;
 mod types;
 mod value;
@@ -30,7 +32,7 @@ pub use self::error::{CompileError, Error};
 pub use self::escape::{escape, unescape};
 pub use self::estimate::Estimate;
 pub(crate) use self::estimate::{CallEstimate, CallSite, Operand};
-pub(crate) use self::overload::{EstimateFn, Overload, Run, Specialized};
+pub(crate) use self::overload::{EstimateFn, Overload, Run};
 pub use self::program::{Activation, Evaluation, LazyField, Program};
 pub use self::schema::Schema;
 pub use self::time::Timestamp;

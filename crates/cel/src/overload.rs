@@ -11,9 +11,7 @@ pub(crate) type Run = for<'a> fn(&[Value<'a>]) -> Result<Value<'a>, Error>;
 pub(crate) type CostFn = fn(args: &[Value<'_>], result: Option<&Value<'_>>) -> u64;
 /// The estimated cost of a call, without that of its arguments. `None` stands for 1.
 pub(crate) type EstimateFn = fn(&CallSite<'_>) -> Option<CallEstimate>;
-/// An implementation for one call site.
-pub(crate) type Specialized = Box<dyn for<'a> Fn(&[Value<'a>]) -> Result<Value<'a>, Error> + Send + Sync>;
-type SpecializeFn = fn(constants: &[Option<&Value<'_>>]) -> Result<Option<Specialized>, String>;
+type CheckConstantsFn = fn(constants: &[Option<&Value<'_>>]) -> Result<(), String>;
 
 /// One signature of a function.
 pub(crate) struct Overload {
@@ -27,7 +25,7 @@ pub(crate) struct Overload {
     pub estimate: Option<EstimateFn>,
     pub cost: Option<CostFn>,
     pub cost_if_resolved: Option<CostFn>,
-    pub specialize: Option<SpecializeFn>,
+    pub check_constants: Option<CheckConstantsFn>,
     pub validate: Option<fn(call: &Expr) -> Option<Issue>>,
 }
 
@@ -44,7 +42,7 @@ impl Overload {
             estimate: None,
             cost: None,
             cost_if_resolved: None,
-            specialize: None,
+            check_constants: None,
             validate: None,
         }
     }
@@ -73,9 +71,9 @@ impl Overload {
         Overload { cost_if_resolved: Some(cost), ..self }
     }
 
-    /// Prepares a call from those of its arguments that are constant, such as a regular expression. An error refuses the program.
-    pub fn specialize(self, specialize: SpecializeFn) -> Self {
-        Overload { specialize: Some(specialize), ..self }
+    /// Checks those arguments of a call that are constant once folded, such as a regular expression. An error refuses the program.
+    pub fn check_constants(self, check: CheckConstantsFn) -> Self {
+        Overload { check_constants: Some(check), ..self }
     }
 
     /// Checks the literal arguments of a call that has no type errors.

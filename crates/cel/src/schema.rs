@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ahash::AHashMap;
+use ahash::{AHashMap, AHashSet};
 use serde_json::{Value as Json, json};
 
 use crate::{Type, escape, unescape};
@@ -66,13 +66,11 @@ impl Schema {
             .as_object()
             .filter(|properties| !properties.is_empty())
             .map(|properties| properties.iter().map(|(name, property)| (name.clone(), nested(property))).collect());
-        let mut defaulted_by_schema = true;
         if (resource_root || schema["x-kubernetes-embedded-resource"] == true) && !declares_resource_fields(schema) {
             let string = json!({"type": "string"});
             let metadata = json!({"type": "object", "properties": {"name": string, "generateName": string}});
             let fields = [("apiVersion", &string), ("kind", &string), ("metadata", &metadata)];
             properties.get_or_insert_default().extend(fields.map(|(name, field)| (name.to_owned(), nested(field))));
-            defaulted_by_schema = false;
         }
         let mut converted = Schema {
             kind: kind_of(schema),
@@ -83,14 +81,11 @@ impl Schema {
             additional_properties: schema.get("additionalProperties").filter(|values| values.is_object()).map(nested),
             sizes: None,
         };
-        let has_default = |name: &str| {
-            (defaulted_by_schema || !matches!(name, "apiVersion" | "kind" | "metadata")) && !schema["properties"][name]["default"].is_null()
-        };
-        converted.sizes = converted.measure(schema, has_default);
+        converted.sizes = converted.measure(schema);
         Arc::new(converted)
     }
 
-    fn measure(&self, schema: &Json, has_default: impl Fn(&str) -> bool) -> Option<Sizes> {
+    fn measure(&self, schema: &Json) -> Option<Sizes> {
         let bound = |keyword: &str| schema[keyword].as_i64().map(|bound| bound.max(0).unsigned_abs());
         let max_string = || bound("maxLength").map(|length| length.saturating_mul(MAX_BYTES_PER_CHARACTER));
         let (max, min_serialized) = match (self.kind, &self.additional_properties) {
@@ -107,7 +102,8 @@ impl Schema {
             (Kind::List, _) => (bound("maxItems").unwrap_or(MAX_CONTENT_BYTES / (self.items.as_ref()?.sizes?.min_serialized + 1)), 2),
             (Kind::Object, Some(values)) => (bound("maxProperties").unwrap_or(MAX_CONTENT_BYTES / (values.sizes?.min_serialized + 6)), 2),
             (Kind::Object, None) => {
-                let required: ahash::AHashSet<&str> = strings(&schema["required"]).filter(|name| !has_default(name)).collect();
+                let has_default = |name: &str| !schema["properties"][name]["default"].is_null();
+                let required: AHashSet<&str> = strings(&schema["required"]).filter(|name| !has_default(name)).collect();
                 let entry_size = |name: &str| Some(name.len() as u64 + self.property(name)?.sizes?.min_serialized + 4);
                 (0, 2 + required.into_iter().filter_map(entry_size).sum::<u64>())
             }

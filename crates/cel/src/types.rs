@@ -7,6 +7,9 @@ use std::sync::Arc;
 use crate::Schema;
 use crate::escape::is_reserved;
 
+/// A type is cut here when it is written, since each of thousands of errors can name a large one.
+pub(crate) const MAX_NAME_BYTES: usize = 1024;
+
 /// The type of an expression. It is displayed as in cel-go's error messages.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs)]
@@ -157,7 +160,8 @@ impl Type {
 
     fn spell(&self, name: &str, parameter: fn(&Type) -> String) -> String {
         let parameters: Vec<String> = self.parameters().map(parameter).collect();
-        if parameters.is_empty() { name.to_owned() } else { format!("{name}({})", parameters.join(", ")) }
+        let cut = |text: &str| text[..text.floor_char_boundary(MAX_NAME_BYTES)].to_owned();
+        if parameters.is_empty() { cut(name) } else { cut(&format!("{name}({})", parameters.join(", "))) }
     }
 
     pub(crate) fn is_dyn(&self) -> bool {

@@ -5,6 +5,7 @@
 //! `corpus/TARGET/`. The tests [`run`] those inputs and then a fixed sequence of mutations. `make fuzz` searches for new defects with
 //! coverage-guided libFuzzer and overflow checks.
 
+mod cel;
 mod commands;
 mod credentials;
 mod custom;

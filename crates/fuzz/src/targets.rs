@@ -21,7 +21,7 @@ use tricorn_store::{
     Disk, InitialMember, MemoryDisk, Purpose, RestoreConfig, inspect, inspect_etcd, inspect_etcd_log, inspect_log, is_etcd, restore_etcd,
 };
 
-use crate::{commands, credentials, custom, etcd_api, kinds, seeds};
+use crate::{cel, commands, credentials, custom, etcd_api, kinds, seeds};
 
 /// A parser under test.
 pub struct Target {
@@ -53,6 +53,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "apply", seeds: seeds::patches, read: applied },
     Target { name: "kinds", seeds: kinds::seeds, read: kinds::read },
     Target { name: "custom-kind", seeds: custom::seeds, read: custom::read },
+    Target { name: "cel", seeds: cel::seeds, read: cel::read },
     Target { name: "certificate", seeds: credentials::certificates, read: credentials::certificate },
     Target { name: "token", seeds: credentials::tokens, read: credentials::token },
     Target { name: "words", seeds: seeds::words, read: words },

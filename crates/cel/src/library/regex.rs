@@ -4,7 +4,7 @@ use super::cost::{self, PATTERN_COST, check_items, producing};
 use super::{count_limit, string_argument};
 use crate::estimate::TRAVERSAL_COST;
 use crate::regex::{compiled_bytes, find_each, is_cached, is_match};
-use crate::{CallSite, Error, Estimate, EstimateFn, Overload, Run, Specialized, Type, Value, meter};
+use crate::{CallSite, Error, Estimate, EstimateFn, Overload, Run, Type, Value, meter};
 
 /// Parsing a pattern takes about a hundred times its length in memory.
 const MAX_PATTERN_BYTES: usize = 100_000;
@@ -31,7 +31,7 @@ pub(super) fn overloads() -> Vec<Overload> {
 
 /// Completes an overload whose arguments are a text and a pattern.
 pub(crate) fn with_search_costs(overload: Overload, estimate: EstimateFn) -> Overload {
-    overload.specialize(check_constant).estimate(estimate).cost(|args, _| cost::search_cost(&args[0], args[1].size()))
+    overload.check_constants(check_constant).estimate(estimate).cost(|args, _| cost::search_cost(&args[0], args[1].size()))
 }
 
 pub(crate) fn search_estimate(call: &CallSite<'_>) -> Option<Estimate> {
@@ -49,8 +49,8 @@ pub(crate) fn admit(text: &str, pattern: &str) -> Result<(), Error> {
 }
 
 /// Refuses a program with an invalid constant pattern.
-pub(crate) fn check_constant(constants: &[Option<&Value<'_>>]) -> Result<Option<Specialized>, String> {
-    if let Some(Value::String(pattern)) = constants[1] { compile_constant(pattern).map(|()| None) } else { Ok(None) }
+pub(crate) fn check_constant(constants: &[Option<&Value<'_>>]) -> Result<(), String> {
+    if let Some(Value::String(pattern)) = constants[1] { compile_constant(pattern) } else { Ok(()) }
 }
 
 /// Compiles a constant pattern into the cache. All patterns of an expression share its allowance of work, whether they were cached or not.

@@ -40,7 +40,7 @@ fn reword(source: &str, error: &ParseError) -> Issue {
         // After a complete operand, this parser lists the operators that could follow. Go's names only the token that would close it.
         message => match message.rsplit_once(" expecting ") {
             Some((start, expected)) if start.starts_with("Syntax error: mismatched") && expected.contains("'=='") => {
-                format!("{start} expecting {}", closing_token(&source[..offset]))
+                format!("{start} expecting {}", closing_token(source, offset))
             }
             _ => message.to_owned(),
         },
@@ -48,9 +48,9 @@ fn reword(source: &str, error: &ParseError) -> Issue {
     Issue::new(offset, message)
 }
 
-/// The token that ends the innermost bracket, conditional or map key that is open at the end of `source`.
-fn closing_token(source: &str) -> String {
-    let (mut open, mut previous, mut characters) = (Vec::new(), ' ', source.chars());
+/// The token that ends the innermost bracket, conditional or map key that is open at `offset`.
+fn closing_token(source: &str, offset: usize) -> String {
+    let (mut open, mut previous, mut characters) = (Vec::new(), ' ', source[..offset].chars());
     while let Some(character) = characters.next() {
         match character {
             '"' | '\'' => {
@@ -73,5 +73,8 @@ fn closing_token(source: &str) -> String {
         }
         previous = if character.is_whitespace() { previous } else { character };
     }
-    open.last().map_or_else(|| "<EOF>".to_owned(), |closing| format!("'{closing}'"))
+    // If that very token is unexpected, the parser has left the brackets after an earlier error.
+    open.last()
+        .filter(|closing| !source[offset..].starts_with(**closing))
+        .map_or_else(|| "<EOF>".to_owned(), |closing| format!("'{closing}'"))
 }

@@ -43,7 +43,6 @@ fn unless_aborted<T>(outcome: Result<T, Error>) -> Result<Result<T, Error>, Erro
 
 pub(super) fn dispatch<'a>(target: &Target, args: &[Value<'a>]) -> Outcome<'a> {
     let overloads = match target {
-        Target::Specialized(run) => return run(args),
         Target::Resolved(overload) => std::slice::from_ref(*overload),
         Target::Dispatched(overloads) => overloads,
     };

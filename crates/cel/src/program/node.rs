@@ -1,6 +1,6 @@
 //! The nodes of a program.
 
-use crate::overload::{CostFn, Specialized};
+use crate::overload::CostFn;
 use crate::{Map, Overload, Value};
 
 pub(super) enum Node {
@@ -83,7 +83,6 @@ pub(super) enum Target {
     Resolved(&'static Overload),
     /// The first of these that accepts the arguments.
     Dispatched(&'static [Overload]),
-    Specialized(Specialized),
 }
 
 pub(super) struct Element {

@@ -187,11 +187,8 @@ fn function(call: &ast::Call, args: Vec<Node>) -> Result<Node, String> {
     let first = *call.overloads.first().ok_or_else(|| format!("no such overload: {}", call.function))?;
     let is_resolved = call.overloads.len() == 1;
     let constants: Vec<_> = args.iter().map(constant).collect();
-    let target = match first.specialize.map(|specialize| specialize(&constants)).transpose()?.flatten() {
-        Some(specialized) => Target::Specialized(specialized),
-        None if is_resolved || !first.is_guarded => Target::Resolved(first),
-        None => Target::Dispatched(overloads_of(first.function)),
-    };
+    first.check_constants.map_or(Ok(()), |check| check(&constants))?;
+    let target = if is_resolved || !first.is_guarded { Target::Resolved(first) } else { Target::Dispatched(overloads_of(first.function)) };
     if let [Some(value)] = constants.as_slice()
         && CONVERSIONS.contains(&first.function)
     {

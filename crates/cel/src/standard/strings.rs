@@ -19,7 +19,7 @@ pub(super) fn overloads() -> Vec<Overload> {
             .estimate(|site| estimated(site.target?.size().scale(TRAVERSAL_COST) * site.args[0].size().scale(TRAVERSAL_COST)))
             .cost(|args, _| scale(args[0].size(), TRAVERSAL_COST) * scale(args[1].size(), TRAVERSAL_COST)),
         // cel-go charges only 1 for this form, and validates its first argument as the pattern.
-        Overload::global("matches", [String, String], Bool, matches).unguarded().specialize(check_constant).validate(validate_pattern),
+        Overload::global("matches", [String, String], Bool, matches).unguarded().check_constants(check_constant).validate(validate_pattern),
         with_search_costs(test("matches", matches).validate(validate_pattern), |site| estimated(search_estimate(site)?)),
     ]
 }

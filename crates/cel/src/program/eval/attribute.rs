@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Evaluator, Outcome};
 use crate::program::node::{Attribute, Key, Node, Root};
-use crate::{Error, Value};
+use crate::{Error, Value, meter};
 
 type Lookup<'a> = Result<Option<Value<'a>>, Error>;
 
@@ -43,7 +43,7 @@ impl<'a> Evaluator<'a, '_> {
     }
 
     fn conditional(&mut self, [condition, then, otherwise]: &'a [Node; 3]) -> Outcome<'a> {
-        crate::meter::spend(1)?;
+        meter::spend(1)?;
         let branch = if self.eval(condition)?.as_bool()? { then } else { otherwise };
         self.part(branch)
     }
