@@ -28,6 +28,10 @@ pub(crate) fn with_allowance<T>(steps: u64, work: impl FnOnce() -> T) -> T {
     work()
 }
 
+pub(crate) fn steps_left() -> u64 {
+    STEPS_LEFT.get()
+}
+
 /// Counts `steps`, each about as long as reading one item. Fails if the allowance is used up.
 #[inline]
 pub(crate) fn spend(steps: u64) -> Result<(), Error> {

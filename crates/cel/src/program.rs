@@ -17,6 +17,8 @@ use crate::{Error, PER_CALL_LIMIT, Type, Value, meter};
 const STEPS_PER_COST: u64 = 100;
 /// Enough to compare two objects of the largest size, which costs almost nothing.
 const MIN_STEPS: u64 = 4_000_000;
+/// Work beyond this raises the reported cost, so that a budget also bounds the time of many cheap but slow expressions.
+const FREE_STEPS: u64 = 1_000_000;
 
 /// An expression that is ready to be evaluated, on any thread.
 pub struct Program {
@@ -59,8 +61,11 @@ impl Program {
 
     /// Evaluates it, and stops with [`Error::cost_limit`] once it costs more than `limit`.
     pub fn eval_with_limit<'a>(&'a self, activation: &Activation<'a>, limit: u64) -> Evaluation<'a> {
-        meter::with_allowance(limit.saturating_mul(STEPS_PER_COST).max(MIN_STEPS), || {
-            Evaluator::new(self, activation, limit, 0).run(&self.root)
+        let allowance = limit.saturating_mul(STEPS_PER_COST).max(MIN_STEPS);
+        meter::with_allowance(allowance, || {
+            let Evaluation { result, cost } = Evaluator::new(self, activation, limit, 0).run(&self.root);
+            let steps = allowance - meter::steps_left();
+            Evaluation { result, cost: cost.max(steps.saturating_sub(FREE_STEPS) / STEPS_PER_COST) }
         })
     }
 }

@@ -64,7 +64,10 @@ impl<'a, 'e> Evaluator<'a, 'e> {
     pub fn run(&mut self, root: &'a Node) -> Evaluation<'a> {
         let result = self.eval(root);
         // A function that ran out of steps may have returned a partial result.
-        Evaluation { result: meter::spend(0).and(result), cost: self.cost }
+        let result = meter::spend(0).and(result);
+        // A call that was refused beforehand was never charged.
+        let least = if result.as_ref().is_err_and(Error::is_cost_limit) { self.limit.saturating_add(1) } else { 0 };
+        Evaluation { result, cost: self.cost.max(least) }
     }
 
     pub fn allocated_bytes(&self) -> usize {

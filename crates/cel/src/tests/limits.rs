@@ -65,13 +65,20 @@ fn values_that_double_at_each_step_are_stopped() {
 fn work_that_costs_little_is_still_bounded() {
     let object = json!("a".repeat(1_000_000));
     let doubled = nested("", "[1]", ".map(x, dyn([x, x]))", 60);
-    for source in [format!("[{doubled}].all(x, x == x)"), "lists.range(1000).all(x, size(object) > 0)".to_owned()] {
-        let program = Env::new().variable("object", Type::Dyn).compile(&source).unwrap();
+    let run = |source: &str, limit| {
+        let program = Env::new().variable("object", Type::Dyn).compile(source).unwrap();
         let mut activation = Activation::new();
         activation.bind("object", Value::json(&object));
-        let evaluation = program.eval_with_limit(&activation, 20_000);
-        assert!(evaluation.result.unwrap_err().is_cost_limit() && evaluation.cost < 20_000, "{source}");
+        let evaluation = program.eval_with_limit(&activation, limit);
+        (evaluation.result.err(), evaluation.cost)
+    };
+    let scans = "lists.range(100).all(x, size(object) > 0)";
+    for source in [&format!("[{doubled}].all(x, x == x)"), scans, "lists.range(2000000)"] {
+        let (error, cost) = run(source, 20_000);
+        assert!(error == Some(Error::cost_limit()) && cost > 20_000, "{source}");
     }
+    let (error, cost) = run(scans, PER_CALL_LIMIT);
+    assert!(error.is_none() && cost > 50_000, "{cost}");
 }
 
 #[test]
