@@ -1,6 +1,7 @@
-//! The API server: clients, auditing, encryption, and comparison with kube-apiserver.
+//! The API server: clients, authentication, authorization, auditing, encryption, and comparison with kube-apiserver.
 
 mod audit;
+mod auth;
 mod client_libraries;
 mod encryption;
 mod follower;

@@ -3,9 +3,21 @@
 pub(crate) mod authentication;
 pub(crate) mod authorization;
 pub(crate) mod bootstrap_token;
+mod cache;
+mod config_file;
+mod expression;
+mod jwt;
 mod lookup;
+mod metrics;
+mod review_client;
 pub(crate) mod service_account;
+#[cfg(test)]
+mod testing;
 
 pub(crate) use authentication::Authenticator;
-pub use authentication::{CSR_NODE_EXTRA, TokenAuthenticator};
+pub use authentication::{Authentication, AuthenticationOptions, CSR_NODE_EXTRA, OidcOptions, TokenAuthenticator};
 pub(crate) use authorization::Authorization;
+pub use authorization::{AuthorizationOptions, Authorizers};
+
+/// The key in a user's `extra` that marks the scheduler and the controllers in this process. No other client can get it.
+pub(crate) const IN_PROCESS_EXTRA: &str = "tricorn.dev/in-process";

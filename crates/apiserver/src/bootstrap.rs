@@ -10,6 +10,7 @@ mod objects;
 mod obsolete;
 
 pub(crate) use endpoints::withdraw;
+pub(crate) use identity::lease_name;
 
 use crate::context::RequestContext;
 use crate::flowcontrol::defaults;

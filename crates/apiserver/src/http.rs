@@ -1,5 +1,6 @@
 //! HTTP plumbing below the Kubernetes API: connections, URL parsing, request and response bodies, and WebSockets.
 
+pub(crate) mod client;
 pub(crate) mod connection;
 pub(crate) mod request_body;
 mod request_info;

@@ -17,7 +17,7 @@ use crate::allocator::{self, AllocatorConfig, ServiceAllocator};
 use crate::apiextensions::{CustomResources, controller};
 use crate::auth::bootstrap_token::BootstrapTokens;
 use crate::auth::service_account::ServiceAccountTokens;
-use crate::auth::{Authenticator, Authorization, authorization};
+use crate::auth::{Authentication, Authenticator, Authorization, authorization};
 use crate::bootstrap::{self, Bootstrap, BootstrapConfig};
 use crate::discovery::openapi::OpenApi;
 use crate::egress::Egress;
@@ -63,13 +63,14 @@ impl Server {
         let stop = CancellationToken::new();
         let storage = Arc::new(Storage::new(registry.clone(), &config.runtime_config));
         let egress = Arc::new(Egress::new(storage.clone(), config.kubelet_tls.clone(), stop.clone()));
-        let authorization = Arc::new(Authorization::default());
+        let authorization = Arc::new(Authorization::new(config.authorizers.clone()));
         let bootstrap_tokens = config.tokens.bootstrap_tokens.then(|| Arc::new(BootstrapTokens(storage.clone())) as _);
         let authenticator = Arc::new(Authenticator {
             service_accounts: ServiceAccountTokens::new(storage.clone(), config.service_account_verifier.clone(), config.issuer.clone()),
             issuer: config.issuer.clone(),
             fallbacks: config.token_authenticator.clone().into_iter().chain(bootstrap_tokens).collect(),
-            allows_anonymous: config.anonymous,
+            configured: config.authentication.clone(),
+            authorizes_all: config.authorizers.allows_all(),
         });
         let ApiServerConfig { service_network, service_prefix_bits, cluster_dns, reserve_cluster_dns, .. } = config;
         let allocator = ServiceAllocator::new(
@@ -131,6 +132,7 @@ impl Server {
     fn spawn_tasks(&self) -> Tasks {
         let mut tasks = Tasks::new(self.stop.clone());
         let registry = self.storage.registry.clone();
+        tasks.spawn("authentication configuration", &self.config.authentication, Authentication::run);
         authorization::spawn(&self.authorization, &registry, &mut tasks);
         tasks.spawn("custom resources", &self.custom_resources, controller::run);
         tasks.spawn("aggregator", &self.aggregator, Aggregator::run);
@@ -175,6 +177,9 @@ impl Server {
         self.config.audit.iter().for_each(|audit| audit.register(&mut all));
         self.aggregator.register(&mut all);
         self.custom_resources.conversion.register_metrics(&mut all);
+        let id = bootstrap::lease_name(&self.config.name);
+        self.config.authentication.register(&mut all, &id);
+        self.config.authorizers.register(&mut all, &id);
         tricorn_client::register_metrics(&mut all);
         metrics::register_storage_and_build(&self.storage, &mut all);
         metrics::render(all)

@@ -18,7 +18,6 @@ mod review;
 mod rule;
 
 use serde_json::Value;
-use tricorn_meta::UserInfo;
 
 pub use attributes::{Attributes, Decision, Outcome};
 pub use bootstrap::{bootstrap_objects, trust_bundle_objects};
@@ -74,10 +73,5 @@ impl Authorizer {
             Decision::NoOpinion(reason) if reason.is_empty() => node,
             decision => decision,
         }
-    }
-
-    /// The rules that apply to a user in a namespace, for SelfSubjectRulesReview.
-    pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> ResolvedRules {
-        self.rbac.rules_for(user, namespace)
     }
 }

@@ -172,7 +172,7 @@ async fn a_webhook_is_retried_except_after_a_client_error() {
     let config = AuditWebhook { config_file: file.path().to_owned(), mode: AuditMode::Batch, initial_backoff: Duration::ZERO };
     let mut webhook = webhook::Webhook::open(&config).await.unwrap();
     assert_eq!(within(webhook.write_batch(vec!["1".into(), "2".into()])).await, Ok(()));
-    assert_eq!(within(webhook.write_batch(vec!["3".into()])).await, Err("the webhook returned 403 Forbidden".to_owned()));
+    assert_eq!(within(webhook.write_batch(vec!["3".into()])).await, Err("the response has status 403 Forbidden".to_owned()));
     let lists = std::iter::from_fn(|| received.try_recv().ok()).map(|list| format!("{} {}", list["kind"], list["items"]));
     assert_eq!(lists.collect::<Vec<_>>(), [r#""EventList" [1,2]"#, r#""EventList" [1,2]"#, r#""EventList" [1,2]"#, r#""EventList" [3]"#]);
 }

@@ -1,15 +1,13 @@
 //! The audit webhook backend: events are posted to a URL as an `EventList`.
 
 use super::backend::{AuditMode, Sink};
+use crate::http::client::{CallError, Client};
 use bytes::Bytes;
-use http::header::CONTENT_TYPE;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// The timeout of one attempt.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// A batch is dropped after this many attempts. The delay between them grows by half each time, as upstream's does.
-const MAX_ATTEMPTS: u32 = 5;
 
 /// The settings of the audit webhook.
 #[derive(Clone, Debug)]
@@ -23,33 +21,13 @@ pub struct AuditWebhook {
 }
 
 pub(super) struct Webhook {
-    client: kube::Client,
+    client: Client,
     initial_backoff: Duration,
 }
 
 impl Webhook {
     pub(super) async fn open(config: &AuditWebhook) -> Result<Self, String> {
-        let kubeconfig = kube::config::Kubeconfig::read_from(&config.config_file).map_err(|error| error.to_string())?;
-        let settings = kube::Config::from_custom_kubeconfig(kubeconfig, &kube::config::KubeConfigOptions::default()).await;
-        let mut settings = settings.map_err(|error| error.to_string())?;
-        settings.default_retry = false;
-        Ok(Self { client: settings.try_into().map_err(|error: kube::Error| error.to_string())?, initial_backoff: config.initial_backoff })
-    }
-
-    /// The flag in an error says whether to retry.
-    async fn post(&self, list: Bytes) -> Result<(), (String, bool)> {
-        // A path without a leading slash makes the client use the kubeconfig's URL unchanged.
-        let request = http::Request::post("webhook").header(CONTENT_TYPE, "application/json").body(list.into());
-        let request = request.map_err(|error| (error.to_string(), false))?;
-        match tokio::time::timeout(REQUEST_TIMEOUT, self.client.send(request)).await {
-            Ok(Ok(response)) if response.status().is_success() => Ok(()),
-            Ok(Ok(response)) => Err((
-                format!("the webhook returned {}", response.status()),
-                response.status().is_server_error() || response.status() == 429,
-            )),
-            Ok(Err(error)) => Err((error.to_string(), true)),
-            Err(_) => Err((format!("no response within {} seconds", REQUEST_TIMEOUT.as_secs()), true)),
-        }
+        Ok(Self { client: Client::from_kubeconfig(&config.config_file).await?, initial_backoff: config.initial_backoff })
     }
 }
 
@@ -60,15 +38,8 @@ impl Sink for Webhook {
     async fn write_batch(&mut self, events: Vec<Bytes>) -> Result<(), String> {
         let head = br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#;
         let list = Bytes::from([&head[..], &events.join(&b','), b"]}"].concat());
-        let (mut pause, mut attempts) = (self.initial_backoff, 0);
-        loop {
-            attempts += 1;
-            match self.post(list.clone()).await {
-                Err((_, true)) if attempts < MAX_ATTEMPTS => tokio::time::sleep(pause).await,
-                done => return done.map_err(|(why, _)| why),
-            }
-            pause += pause / 2;
-        }
+        let retries = |error: &CallError| error.is_transient() || matches!(error, CallError::Connect(_) | CallError::Timeout);
+        self.client.post(list, REQUEST_TIMEOUT, self.initial_backoff, retries).await.map(drop).map_err(|error| error.to_string())
     }
 }
 
@@ -94,7 +65,7 @@ mod tests {
                 attempts_seen.push(began.elapsed().as_secs());
                 std::future::ready(code.map(respond::empty))
             });
-            let mut webhook = Webhook { client: kube::Client::new(receiver, ""), initial_backoff: Duration::from_secs(8) };
+            let mut webhook = Webhook { client: kube::Client::new(receiver, "").into(), initial_backoff: Duration::from_secs(8) };
             assert_eq!(webhook.write_batch(vec!["{}".into()]).await.is_ok(), is_written, "{codes:?}");
             assert_eq!(*seconds.lock(), all[..attempts], "{codes:?}");
         }

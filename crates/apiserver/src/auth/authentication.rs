@@ -1,17 +1,31 @@
 //! Authentication by client certificate, service account token or another bearer token, and anonymous access.
 
+mod configured;
+mod options;
+mod webhook;
+
+pub use configured::Authentication;
+pub use options::{AuthenticationOptions, OidcOptions};
+
+use super::IN_PROCESS_EXTRA;
 use super::service_account::{Remarks, ServiceAccountTokens};
 use crate::http::websocket;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use std::sync::Arc;
 use std::time::SystemTime;
+use tricorn_meta::field::aggregate;
 use tricorn_meta::{Status, UserInfo};
+use tricorn_pki::JoinToken;
 
 const AUTHENTICATED: &str = "system:authenticated";
 const BAD_TOKEN: &str = "invalid bearer token";
 /// A key in the `extra` of a node whose certificate is from a CertificateSigningRequest, and not from joining with a join token.
 pub const CSR_NODE_EXTRA: &str = "tricorn.dev/certificate-from-csr";
+/// A joining node fetches the cluster's CA certificate here before it trusts the server with its token, so this needs no credentials.
+const JOIN_AUTHORITY_PATH: &str = "/tricorn/v1/authority";
+/// The groups of join tokens, which can obtain the cluster's keys. Rules written for kube-apiserver guard only `system:`.
+const RESERVED_GROUP_PREFIX: &str = "tricorn:joiners:";
 
 /// Authenticates bearer tokens that are not service account tokens.
 #[async_trait::async_trait]
@@ -64,7 +78,10 @@ pub(crate) struct Authenticator {
     pub issuer: String,
     /// Tried in order for tokens that are not service account tokens.
     pub fallbacks: Vec<Arc<dyn TokenAuthenticator>>,
-    pub allows_anonymous: bool,
+    /// Tried last.
+    pub configured: Arc<Authentication>,
+    /// Whether `AlwaysAllow` is among the authorizers.
+    pub authorizes_all: bool,
 }
 
 impl Authenticator {
@@ -73,16 +90,37 @@ impl Authenticator {
         &self,
         certificate: Option<ClientCertificate>,
         headers: &mut HeaderMap,
+        path: &str,
         remarks: &mut Remarks,
     ) -> Result<Arc<UserInfo>, Status> {
+        let found = self.user_with_credentials(certificate, headers, remarks).await;
+        let allows_anonymous = || path == JOIN_AUTHORITY_PATH || self.configured.allows_anonymous(path, self.authorizes_all);
+        let [success, failure, error] = &self.configured.metrics().attempts.by_result;
+        let (counter, result) = match found {
+            Ok(Some(user)) => (success, Ok(user)),
+            Ok(None) if allows_anonymous() => (success, Ok(Arc::new(UserInfo::anonymous()))),
+            Ok(None) => (failure, Err(Status::unauthorized(""))),
+            Err(err) => (error, Err(err)),
+        };
+        counter.inc();
+        result
+    }
+
+    /// Returns `None` if the request has no credentials.
+    async fn user_with_credentials(
+        &self,
+        certificate: Option<ClientCertificate>,
+        headers: &mut HeaderMap,
+        remarks: &mut Remarks,
+    ) -> Result<Option<Arc<UserInfo>>, Status> {
         let protocol_token = websocket::take_token(headers);
         if let Some(certified) = certificate {
-            return if certified.has_expired() { Err(Status::unauthorized("")) } else { Ok(certified.user) };
+            return if certified.has_expired() { Err(Status::unauthorized("")) } else { Ok(Some(certified.user)) };
         }
         let protocol_token = protocol_token?;
         if let Some(token) = bearer(headers).or(protocol_token.as_deref()) {
             return match self.token_user(token, std::slice::from_ref(&self.issuer), remarks).await {
-                Ok((user, _)) => Ok(Arc::new(user)),
+                Ok((user, _)) => Ok(Some(Arc::new(user))),
                 // The reason would tell an unauthenticated client which objects exist.
                 Err(err) if err.code() == 401 => {
                     tracing::debug!(cause = err.message(), "rejected a bearer token");
@@ -91,10 +129,7 @@ impl Authenticator {
                 Err(err) => Err(err),
             };
         }
-        if self.allows_anonymous {
-            return Ok(Arc::new(UserInfo::anonymous()));
-        }
-        Err(Status::unauthorized(""))
+        Ok(None)
     }
 
     /// Returns the token's user and those of `audiences` that it is valid for. An error gives the reason, as a TokenReview does.
@@ -115,13 +150,37 @@ impl Authenticator {
             }
             return Ok((user, vec![self.issuer.clone()]));
         }
-        Err(Status::unauthorized(BAD_TOKEN))
+        // A join token that is invalid here may be valid in another cluster, or for another audience.
+        if token.parse::<JoinToken>().is_ok() {
+            return Err(Status::unauthorized(BAD_TOKEN));
+        }
+        match Box::pin(self.configured.authenticate(token, audiences, &self.issuer)).await {
+            Ok((user, audiences)) => Ok((external_user(user).map_err(|reason| rejection([reason]))?, audiences)),
+            Err(reasons) => Err(rejection(reasons)),
+        }
     }
+}
+
+/// Checks and completes a user that a JWT issuer or the token webhook has named.
+fn external_user(mut user: UserInfo) -> Result<UserInfo, String> {
+    let reserved_group = user.groups.iter().map(String::as_str).find(|group| group.starts_with(RESERVED_GROUP_PREFIX));
+    if let Some(reserved) = reserved_group.or(user.extra.contains_key(IN_PROCESS_EXTRA).then_some(IN_PROCESS_EXTRA)) {
+        return Err(format!("{reserved} is reserved for Tricorn's own use"));
+    }
+    if user.name != "system:anonymous" && !user.in_group(AUTHENTICATED) && !user.in_group("system:unauthenticated") {
+        user.groups.push(AUTHENTICATED.to_owned());
+    }
+    Ok(user)
+}
+
+/// The error for a token that the authenticators have rejected for these reasons.
+fn rejection(reasons: impl IntoIterator<Item = String>) -> Status {
+    Status::unauthorized(aggregate(&std::iter::once(BAD_TOKEN.to_owned()).chain(reasons).collect::<Vec<_>>()))
 }
 
 /// Puts an authenticator's reason for rejecting a token into upstream's list of errors.
 fn rejected(err: Status) -> Status {
-    if err.code() == 401 { Status::unauthorized(format!("[{BAD_TOKEN}, {}]", err.message())) } else { err }
+    if err.code() == 401 { rejection([err.message().to_owned()]) } else { err }
 }
 
 fn bearer(headers: &HeaderMap) -> Option<&str> {
@@ -131,28 +190,4 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::TestApi;
-
-    struct JoinTokens;
-
-    #[async_trait::async_trait]
-    impl TokenAuthenticator for JoinTokens {
-        async fn authenticate(&self, token: &str) -> Result<Option<UserInfo>, Status> {
-            Ok((token == "join").then(|| UserInfo::new("joiner", ["joiners"])))
-        }
-    }
-
-    #[tokio::test]
-    async fn fallback_tokens_are_valid_only_for_this_audience() {
-        let api = TestApi::with(|config| config.token_authenticator = Some(Arc::new(JoinTokens))).await;
-        let issuer = api.server.config.issuer.as_str();
-        for (requested, valid) in [(vec![issuer], Some(issuer)), (vec!["shop", issuer], Some(issuer)), (vec!["shop"], None)] {
-            let requested: Vec<String> = requested.into_iter().map(str::to_owned).collect();
-            let found = api.server.authenticator.authenticate_token("join", &requested).await.ok().map(|(_, audiences)| audiences);
-            assert_eq!(found, valid.map(|valid| vec![valid.to_owned()]), "{requested:?}");
-        }
-        api.stop().await;
-    }
-}
+mod tests;

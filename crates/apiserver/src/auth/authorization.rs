@@ -1,4 +1,13 @@
-//! RBAC and Node authorization, kept in sync by watches of roles, bindings, pods and the objects that pods reference.
+//! The entry point for authorization. RBAC and Node are kept in sync by watches of roles, bindings, pods and the objects that pods
+//! reference.
+
+mod chain;
+mod config;
+mod review;
+mod webhook;
+
+pub use chain::Authorizers;
+pub use config::AuthorizationOptions;
 
 use crate::blocking;
 use crate::context::RequestContext;
@@ -9,8 +18,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use tricorn_authz::{Attributes, Authorizer, Decision, Outcome};
-use tricorn_meta::{Reason, Status, StatusDetails};
+use tricorn_authz::{Attributes, Authorizer, Decision, Outcome, ResolvedRules};
+use tricorn_meta::{Reason, Status, StatusDetails, UserInfo};
 use tricorn_registry::{ChangeKind, Freshness, Object, Predicate, Registry, StoredResource, WatchEvent};
 
 /// The resources that decisions depend on: group, plural, and whether the resource is namespaced.
@@ -31,22 +40,26 @@ const SOURCES: [(&str, &str, bool); 11] = [
 /// The delay before a failed watch is restarted.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// The RBAC and Node authorizers, and whether their inputs have been loaded.
-#[derive(Default)]
+/// The authorizers, the inputs of RBAC and Node, and whether those have been loaded.
 pub(crate) struct Authorization {
+    chain: Arc<Authorizers>,
     pub authorizer: RwLock<Authorizer>,
     /// How many of [`SOURCES`] are in sync.
     synced: AtomicUsize,
 }
 
 impl Authorization {
+    pub(crate) fn new(chain: Arc<Authorizers>) -> Self {
+        Self { chain, authorizer: RwLock::default(), synced: AtomicUsize::new(0) }
+    }
+
     pub(crate) fn is_synced(&self) -> bool {
         self.synced.load(Ordering::Relaxed) >= SOURCES.len()
     }
 
-    /// Fails with 503 until roles and bindings are loaded.
-    pub(crate) fn require_synced(&self) -> Result<(), Status> {
-        if self.is_synced() { Ok(()) } else { Err(not_synced()) }
+    /// The permissions of a user in a namespace, as far as the authorizers can list them. Fails with 503 until roles are loaded.
+    pub(crate) fn rules_for(&self, user: &UserInfo, namespace: &str) -> Result<ResolvedRules, Status> {
+        if self.is_synced() { Ok(self.chain.rules_for(&self.authorizer, user, namespace)) } else { Err(not_synced()) }
     }
 
     /// For tests that feed the authorizer directly.
@@ -57,13 +70,12 @@ impl Authorization {
 
     /// Asks the authorizers.
     pub(crate) async fn decide(&self, attributes: &Attributes<'_>) -> Outcome {
-        let decision = self.authorizer.read().authorize(attributes);
-        std::future::ready(decision.into()).await
+        self.chain.decide(&self.authorizer, attributes).await
     }
 
     /// Like [`Self::decide`], but returns `None` instead of calling a webhook.
     pub(crate) fn try_decide(&self, attributes: &Attributes<'_>) -> Option<Outcome> {
-        Some(self.authorizer.read().authorize(attributes).into())
+        self.chain.try_decide(&self.authorizer, attributes)
     }
 
     /// Like [`Self::decide`]. Before the sync, a denial may be wrong and becomes a 503: clients retry that, but give up on a 403.
@@ -78,6 +90,14 @@ impl Authorization {
     pub(crate) async fn authorize_request(&self, context: &RequestContext) -> Result<(), Status> {
         let attributes = attributes(context);
         let outcome = self.authorize(&attributes).await?;
+        let [allowed, denied, no_opinion, failed] = &self.chain.metrics.attempts.by_result;
+        let counter = match outcome.decision {
+            _ if outcome.error.is_some() => failed,
+            Decision::Allow(_) => allowed,
+            Decision::Deny(_) => denied,
+            Decision::NoOpinion(_) => no_opinion,
+        };
+        counter.inc();
         if let Some(error) = outcome.error.as_ref().filter(|_| !outcome.allowed()) {
             context.with_audit(|record| record.annotate("authorization.k8s.io/reason", "internal error"));
             return Err(Status::internal(error));
@@ -115,19 +135,24 @@ fn attributes(context: &RequestContext) -> Attributes<'_> {
     if !info.is_resource {
         return Attributes::path(&context.user, &info.verb, &info.path);
     }
+    // Other verbs ignore selectors, so an authorizer must not think that these narrow the request.
+    let has_selectors = matches!(info.verb.as_str(), "list" | "watch" | "deletecollection");
+    let selector = |name| has_selectors.then(|| context.query.get(name)).flatten().unwrap_or_default();
     Attributes {
         namespace: &info.namespace,
         api_version: &info.version,
         subresource: &info.subresource,
         name: info.object_name(),
         path: &info.path,
-        field_selector: context.query.get("fieldSelector").unwrap_or_default(),
+        field_selector: selector("fieldSelector"),
+        label_selector: selector("labelSelector"),
         ..Attributes::resource(&context.user, &info.verb, &info.group, &info.resource)
     }
 }
 
-/// Starts one task for each source.
+/// Starts one task for each source, and one that reloads the configuration.
 pub(crate) fn spawn(authorization: &Arc<Authorization>, registry: &Registry, tasks: &mut Tasks) {
+    tasks.spawn("authorization configuration", &authorization.chain, Authorizers::run);
     for (group, plural, namespaced) in SOURCES {
         let registry = registry.clone();
         let sync = move |authorization| run(authorization, registry.clone(), StoredResource::builtin(group, plural, namespaced));
@@ -218,6 +243,9 @@ fn kind_of(plural: &str) -> &'static str {
         _ => "",
     }
 }
+
+#[cfg(test)]
+mod chain_tests;
 
 #[cfg(test)]
 mod tests {

@@ -39,7 +39,7 @@ pub(super) async fn collect(bootstrap: Arc<Bootstrap>) {
 }
 
 /// Upstream's Lease name, stable across restarts: the first half of the SHA-256 of both names, each prefixed with its length.
-fn lease_name(bootstrap: &str) -> String {
+pub(crate) fn lease_name(bootstrap: &str) -> String {
     let mut hash = Sha256::new();
     for name in [bootstrap, COMPONENT] {
         hash.update(u16::try_from(name.len()).unwrap_or(u16::MAX).to_be_bytes());

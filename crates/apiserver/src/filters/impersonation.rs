@@ -1,7 +1,7 @@
 //! User impersonation through the `Impersonate-*` headers.
 
-use crate::auth::Authorization;
 use crate::auth::authentication::split_service_account_name;
+use crate::auth::{Authorization, IN_PROCESS_EXTRA};
 use crate::context::RequestContext;
 use http::{HeaderMap, HeaderValue};
 use std::collections::BTreeMap;
@@ -49,6 +49,9 @@ fn requested(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
             let key = percent_encoding::percent_decode_str(key).decode_utf8_lossy().into_owned();
             extra.entry(key).or_default().push(text(name.as_str(), value)?);
         }
+    }
+    if extra.contains_key(IN_PROCESS_EXTRA) {
+        return Err(Status::bad_request(format!("the extra key {IN_PROCESS_EXTRA} cannot be impersonated")));
     }
     let (name, uid) = (one("impersonate-user")?, one("impersonate-uid")?);
     if name.is_empty() {

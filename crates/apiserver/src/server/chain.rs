@@ -148,7 +148,7 @@ async fn with_authentication(
     let (user, peer, fence) = match caller {
         Caller::Local { user, fence } => (Ok(user), None, fence),
         Caller::Remote { peer, certificate } => {
-            (server.authenticator.authenticate(certificate, request.headers_mut(), &mut remarks).await, Some(peer), None)
+            (server.authenticator.authenticate(certificate, request.headers_mut(), &info.path, &mut remarks).await, Some(peer), None)
         }
     };
     let (user, timeout) = match timeout {

@@ -1,7 +1,7 @@
 //! The API server's configuration.
 
 use crate::audit::Audit;
-use crate::auth::TokenAuthenticator;
+use crate::auth::{Authentication, Authorizers, TokenAuthenticator};
 use crate::filters::cors::AllowedOrigin;
 use crate::handlers::RuntimeConfig;
 use std::net::{IpAddr, Ipv4Addr};
@@ -69,8 +69,10 @@ pub struct ApiServerConfig {
     pub front_proxy: Option<FrontProxy>,
     /// Served under `/tricorn/` after authentication and before authorization.
     pub extra_routes: axum::Router,
-    /// Whether requests without credentials are accepted as `system:anonymous`.
-    pub anonymous: bool,
+    /// JWT issuers, the token webhook and anonymous access.
+    pub authentication: Arc<Authentication>,
+    /// The authorizers, in order.
+    pub authorizers: Arc<Authorizers>,
     /// Which beta versions are served.
     pub runtime_config: RuntimeConfig,
     /// Which admission plugins run.
@@ -101,6 +103,8 @@ pub struct ApiServerConfig {
 }
 
 impl ApiServerConfig {
+    /// The default of `issuer`.
+    pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
     /// The default of `max_mutating_requests`.
     pub const MUTATING_REQUESTS: u32 = 400;
     /// The default of `max_reading_requests`.
@@ -108,7 +112,7 @@ impl ApiServerConfig {
 
     /// The defaults, for a server that is reached at `advertise_address`.
     pub fn new(advertise_address: IpAddr, advertise_port: u16, service_account_key: Arc<ServiceAccountKey>) -> Self {
-        let issuer = "https://kubernetes.default.svc.cluster.local".to_owned();
+        let issuer = Self::ISSUER.to_owned();
         Self {
             name: advertise_address.to_string(),
             advertise_address,
@@ -125,7 +129,8 @@ impl ApiServerConfig {
             kubelet_tls: None,
             front_proxy: None,
             extra_routes: axum::Router::new(),
-            anonymous: true,
+            authentication: Arc::default(),
+            authorizers: Arc::default(),
             runtime_config: RuntimeConfig::default(),
             admission_plugins: PluginSelection::default(),
             audit: None,

@@ -24,7 +24,7 @@ pub struct LocalService {
 impl ApiServer {
     /// Returns a service that acts as `user`. With a `fence`, its writes commit only while that Raft term is current.
     pub fn local_service(&self, user: UserInfo, fence: Option<u64>) -> LocalService {
-        LocalService { server: self.server.clone(), user: Arc::new(user), fence }
+        LocalService { server: self.server.clone(), user: Arc::new(self.server.config.authorizers.in_process(user)), fence }
     }
 }
 

@@ -1,6 +1,7 @@
 //! `tricorn server`.
 
 mod api;
+mod auth;
 
 use std::net::IpAddr;
 use std::path::PathBuf;

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tricorn_apiserver::{AllowedOrigin, ApiServerConfig, Audit, PluginSelection, RuntimeConfig};
+use tricorn_apiserver::{AllowedOrigin, ApiServerConfig, Audit, Authentication, Authorizers, PluginSelection, RuntimeConfig};
 use tricorn_cluster::join::ServerJoinConfig;
 use tricorn_cluster::protocol::{Addon, NetworkSettings};
 use tricorn_store::{AutoCompaction, Timing};
@@ -54,6 +54,8 @@ pub struct ApiSettings {
     pub encryption: EncryptionFile,
     pub admission_plugins: PluginSelection,
     pub audit: Option<Arc<Audit>>,
+    pub authentication: Arc<Authentication>,
+    pub authorizers: Arc<Authorizers>,
     pub priority_and_fairness: bool,
     pub max_reading_requests: usize,
     pub max_mutating_requests: usize,
@@ -67,6 +69,8 @@ impl ApiSettings {
         ApiServerConfig {
             admission_plugins: self.admission_plugins.clone(),
             audit: self.audit.clone(),
+            authentication: self.authentication.clone(),
+            authorizers: self.authorizers.clone(),
             priority_and_fairness: self.priority_and_fairness,
             max_reading_requests: self.max_reading_requests,
             max_mutating_requests: self.max_mutating_requests,

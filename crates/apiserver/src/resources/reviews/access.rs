@@ -5,8 +5,9 @@ use crate::context::RequestContext;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashSet};
 use tricorn_authz::{Attributes, Decision, Outcome};
-use tricorn_meta::json::get;
-use tricorn_meta::{FieldError, FieldPath, Status, UserInfo};
+use tricorn_meta::field_selector::FieldRequirement;
+use tricorn_meta::json::{get, list};
+use tricorn_meta::{FieldError, FieldPath, FieldSelector, LabelSelector, Status, UserInfo};
 
 const AMBIGUOUS: &str = "may not specified at the same time as requirements";
 
@@ -70,10 +71,13 @@ pub(super) async fn subject(authorization: &Authorization, spec: &Value) -> Resu
 /// Authorizes the attributes in a review's spec for `user`, and returns the review's status.
 pub(super) async fn decide(authorization: &Authorization, user: &UserInfo, spec: &Value) -> Result<Value, Status> {
     let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+    let (field_selector, label_selector) = (field_selector(&resource["fieldSelector"]), label_selector(&resource["labelSelector"]));
     let attributes = if resource.is_object() {
         Attributes {
             namespace: text(resource, "namespace"),
-            api_version: text(resource, "version"),
+            api_version: Some(text(resource, "version")).filter(|version| !version.is_empty()).unwrap_or("*"),
+            field_selector: &field_selector,
+            label_selector: &label_selector,
             subresource: text(resource, "subresource"),
             name: text(resource, "name"),
             ..Attributes::resource(user, text(resource, "verb"), text(resource, "group"), text(resource, "resource"))
@@ -95,29 +99,34 @@ pub(super) async fn decide(authorization: &Authorization, user: &UserInfo, spec:
     Ok(status)
 }
 
+/// A review's field selector as a request would send it. Requirements that have no such form are left out, which only widens the request.
+fn field_selector(selector: &Value) -> String {
+    let convert = |requirement: &Value| match (text(requirement, "operator"), strings(&requirement["values"]).as_slice()) {
+        (operator @ ("In" | "NotIn"), [value]) => {
+            Some(FieldRequirement { path: text(requirement, "key").to_owned(), value: value.clone(), equal: operator == "In" })
+        }
+        _ => None,
+    };
+    match text(selector, "rawSelector") {
+        "" => FieldSelector { requirements: list(selector, "requirements").iter().filter_map(convert).collect() }.to_string(),
+        raw => raw.to_owned(),
+    }
+}
+
+/// Like [`field_selector`], for labels.
+fn label_selector(selector: &Value) -> String {
+    let convert = |requirement| Some(LabelSelector::from_json(&json!({"matchExpressions": [requirement]})).ok()?.to_string());
+    match text(selector, "rawSelector") {
+        "" => list(selector, "requirements").iter().filter_map(convert).collect::<Vec<_>>().join(","),
+        raw => raw.to_owned(),
+    }
+}
+
 /// Evaluates a SelfSubjectRulesReview: the caller's permissions in a namespace.
 pub(super) fn rules(authorization: &Authorization, context: &RequestContext, spec: &Value) -> Result<Value, Status> {
     let namespace = text(spec, "namespace");
     if namespace.is_empty() {
         return Err(Status::bad_request("no namespace on request"));
     }
-    authorization.require_synced()?;
-    let rules = authorization.authorizer.read().rules_for(&context.user, namespace);
-    let pick = |rule: &tricorn_authz::PolicyRule, fields: &[&str]| {
-        let all = serde_json::to_value(rule).unwrap_or_default();
-        let mut out = serde_json::Map::new();
-        for field in fields {
-            if let Some(value) = all.get(field).filter(|value| !value.is_null()) {
-                out.insert((*field).to_owned(), value.clone());
-            }
-        }
-        Value::Object(out)
-    };
-    let resources: Vec<_> = rules.resources.iter().map(|rule| pick(rule, &["verbs", "apiGroups", "resources", "resourceNames"])).collect();
-    let paths: Vec<_> = rules.paths.iter().map(|rule| pick(rule, &["verbs", "nonResourceURLs"])).collect();
-    let mut status = json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": !rules.errors.is_empty()});
-    if !rules.errors.is_empty() {
-        status["evaluationError"] = json!(rules.errors.join(", "));
-    }
-    Ok(status)
+    Ok(authorization.rules_for(&context.user, namespace)?.to_status())
 }

@@ -73,6 +73,8 @@ pub struct Flags {
     /// Default admission plugins not to run. Must be the same on all servers
     #[arg(long, env = "TRICORN_DISABLE_ADMISSION_PLUGINS", value_name = "PLUGIN", value_delimiter = ',')]
     disable_admission_plugins: Vec<String>,
+    #[command(flatten)]
+    auth: super::auth::AuthFlags,
 }
 
 fn probability(text: &str) -> Result<f64, String> {
@@ -85,6 +87,7 @@ impl Flags {
     pub async fn settings(self) -> Result<ApiSettings> {
         let admission_plugins =
             PluginSelection::new(self.enable_admission_plugins, self.disable_admission_plugins).map_err(anyhow::Error::msg)?;
+        let (authentication, authorizers) = self.auth.load().await?;
         let log = self.audit_log_path.map(|path| AuditLog {
             path,
             mode: self.audit_log_mode,
@@ -102,6 +105,8 @@ impl Flags {
             encryption: EncryptionFile::read(self.encryption_provider_config).await?,
             admission_plugins,
             audit,
+            authentication,
+            authorizers,
             priority_and_fairness: self.enable_priority_and_fairness,
             max_reading_requests: usize::try_from(self.max_requests_inflight)?,
             max_mutating_requests: usize::try_from(self.max_mutating_requests_inflight)?,
