@@ -52,8 +52,8 @@ impl CustomKind {
     /// Applies the defaults of the version that `value` is in, which may be any.
     pub(crate) fn default_in_own_version(&self, value: &mut Value) {
         normalize_metadata(value);
-        if let Some(schema) = self.defaults_of(object_meta::api_version(value)) {
-            custom::apply_defaults(schema, value);
+        if let Some(schema) = self.schema_of(object_meta::api_version(value)).filter(|schema| schema.has_defaults()) {
+            custom::apply_defaults(schema.written(), value);
         }
     }
 
