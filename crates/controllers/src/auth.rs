@@ -1,6 +1,9 @@
-//! Controllers of service accounts, the root CA and aggregated roles.
+//! Controllers of service accounts, tokens, certificates, the root CA and aggregated roles.
 
+mod bootstrap_tokens;
+mod certificates;
 mod cluster_roles;
+mod legacy_tokens;
 mod root_ca;
 mod service_account;
 #[cfg(test)]
@@ -16,6 +19,11 @@ pub(crate) fn register(manager: &mut Manager) {
     manager.add("service-account-controller", service_account::run);
     manager.add("root-ca-cert-publisher", root_ca::run);
     manager.add("clusterrole-aggregation-controller", cluster_roles::run);
+    manager.add("certificate-controller", certificates::run);
+    manager.add("token-cleaner", bootstrap_tokens::run_cleaner);
+    manager.add("bootstrap-signer", bootstrap_tokens::run_signer);
+    manager.add("serviceaccount-token-controller", legacy_tokens::run);
+    manager.add("legacy-service-account-token-cleaner", legacy_tokens::cleaner::run);
 }
 
 /// Whether the namespace exists and is not terminating.

@@ -167,6 +167,11 @@ impl Harness {
         assert_eq!(*self.denials.lock(), [""; 0], "a controller's role lacks a permission");
     }
 
+    /// Typed requests as another user.
+    pub(crate) fn objects_of(&self, user: UserInfo) -> Objects {
+        Objects::new(in_process(self.api.local_service(user, None), "default"), "test")
+    }
+
     pub(crate) async fn create<K: Kind<Scope: 'static>>(&self, object: Value) -> K {
         let mut object: K = serde_json::from_value(object).unwrap();
         object.meta_mut().namespace = object.meta_mut().namespace.take().or(default_namespace::<K>().map(str::to_owned));

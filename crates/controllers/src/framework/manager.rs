@@ -52,6 +52,8 @@ pub(crate) struct Context {
     name: &'static str,
     /// Acts as that service account.
     pub(crate) client: Client,
+    /// Acts as [`manager_user`].
+    manager: Client,
     pub(crate) informers: Informers,
     pub(crate) config: Arc<Config>,
     /// Records events with the controller's name as their source.
@@ -66,6 +68,11 @@ impl Context {
     /// Typed requests, with the controller's name as the field manager.
     pub(crate) fn objects(&self) -> Objects {
         self.objects_as(self.name)
+    }
+
+    /// Typed requests as [`manager_user`], for the token controller, which has no role of its own in Kubernetes.
+    pub(crate) fn objects_of_manager(&self) -> Objects {
+        Objects::new(self.manager.clone(), "kube-controller-manager")
     }
 
     /// Typed requests under the controller's identity but another field manager.
@@ -105,11 +112,12 @@ impl Manager {
 
     /// Runs all controllers until shutdown.
     pub(crate) async fn run(self, environment: Environment) {
-        let mut tasks = JoinSet::new();
+        let (mut tasks, manager) = (JoinSet::new(), (environment.connect)(manager_user()));
         for (name, run) in self.controllers {
             let context = Context {
                 name,
                 client: (environment.connect)(UserInfo::service_account("kube-system", name)),
+                manager: manager.clone(),
                 informers: environment.informers.clone(),
                 config: environment.config.clone(),
                 recorder: environment.recorder.named(name),

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
-use k8s_openapi::api::rbac::v1::ClusterRoleBinding;
+use k8s_openapi::api::rbac::v1::{ClusterRoleBinding, RoleBinding};
 use serde_json::json;
 use tricorn_client::{Key, Next};
 
@@ -80,8 +80,10 @@ async fn a_controller_may_do_only_what_its_role_allows() {
 async fn every_controller_has_a_role_binding() {
     let (h, mut manager) = (Harness::start(&[]).await, Manager::default());
     crate::register(&mut manager);
-    for (name, _) in manager.controllers {
-        assert!(h.get::<ClusterRoleBinding>(&format!("system:controller:{name}")).await.is_some(), "{name}");
+    // The token controller acts as the controller manager.
+    for (name, _) in manager.controllers.iter().filter(|(name, _)| *name != "serviceaccount-token-controller") {
+        let in_namespace = h.get::<RoleBinding>(&format!("kube-system/system:controller:{name}")).await;
+        assert!(in_namespace.is_some() || h.get::<ClusterRoleBinding>(&format!("system:controller:{name}")).await.is_some(), "{name}");
     }
 }
 
