@@ -38,6 +38,8 @@ impl<T: Clone> CacheEntry<T> {
 struct Token {
     text: String,
     issued: Timestamp,
+    /// The lifetime that was granted, which may be less than was requested.
+    seconds: i64,
 }
 
 /// Fetches objects from the API, and caches each as long as a pod uses it.
@@ -104,10 +106,10 @@ fn is_temporary(error: &kube::Error) -> bool {
 }
 
 /// Whether a token needs a refresh: after 80% of its lifetime, or after a day.
-fn needs_refresh(token: &Token, seconds: i64, now: Timestamp) -> bool {
+fn needs_refresh(token: &Token, now: Timestamp) -> bool {
     let age = Duration::try_from(now.duration_since(token.issued)).unwrap_or_default();
     // The token's expiration time is not used, since it comes from another host's clock.
-    let life = Duration::from_secs(seconds.unsigned_abs());
+    let life = Duration::from_secs(token.seconds.unsigned_abs());
     age > MAX_TOKEN_AGE || age >= life * 4 / 5
 }
 
@@ -124,7 +126,7 @@ impl Objects for ObjectCache {
     async fn token(&self, pod: &Pod, audience: Option<&str>, seconds: i64) -> Result<String, String> {
         let key = (spec::uid(pod).to_owned(), audience.unwrap_or_default().to_owned(), seconds);
         let now = Timestamp::now();
-        if let Some(token) = self.tokens.lock().get(&key).filter(|token| !needs_refresh(token, seconds, now)) {
+        if let Some(token) = self.tokens.lock().get(&key).filter(|token| !needs_refresh(token, now)) {
             return Ok(token.text.clone());
         }
         let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.clone()).unwrap_or_else(|| "default".into());
@@ -152,7 +154,8 @@ impl Objects for ObjectCache {
         };
         let status = response.status.ok_or_else(|| "the TokenRequest response has no status".to_owned())?;
         let text = status.token.unwrap_or_default();
-        let token = Token { text: text.clone(), issued: now };
+        let granted = response.spec.and_then(|spec| spec.expiration_seconds).unwrap_or(seconds);
+        let token = Token { text: text.clone(), issued: now, seconds: granted };
         self.tokens.lock().insert(key, token);
         Ok(text)
     }
@@ -167,6 +170,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_token_is_refreshed_after_four_fifths_of_the_lifetime_that_was_granted() {
+        let api = tower::service_fn(|_: http::Request<kube::client::Body>| {
+            let body = json!({"spec": {"expirationSeconds": 3600}, "status": {"token": "t"}});
+            std::future::ready(http::Response::builder().body(kube::client::Body::from(body.to_string().into_bytes())))
+        });
+        let objects = ObjectCache::new(tricorn_client::in_process(api, "default"));
+        let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}})).unwrap();
+        objects.token(&pod, None, 86_400).await.unwrap();
+        let tokens = objects.tokens.lock();
+        let token = tokens.values().next().unwrap();
+        assert_eq!([2879, 2880].map(|age| needs_refresh(token, token.issued + Duration::from_secs(age))), [false, true]);
+    }
 
     #[tokio::test]
     async fn cached_objects_are_used_while_the_api_is_unavailable() {
