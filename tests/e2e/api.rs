@@ -3,6 +3,7 @@
 mod audit;
 mod auth;
 mod client_libraries;
+mod credentials;
 mod encryption;
 mod follower;
 mod kube_apiserver_parity;

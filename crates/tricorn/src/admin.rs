@@ -3,6 +3,7 @@
 mod client;
 mod etcd;
 mod store;
+mod user_certificate;
 
 pub use client::{AdminClient, KubeconfigArgs};
 pub use etcd::status_error;

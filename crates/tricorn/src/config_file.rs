@@ -63,6 +63,8 @@ fn with_defaults(command: Command, values: &BTreeMap<String, Vec<String>>) -> Co
         }
         // Endpoints that the file sets for `bench` must not redirect `member remove` to another cluster.
         Some(_) if takes_kubeconfig && ENDPOINT_FLAGS.contains(&flag.get_id().as_str()) => flag,
+        // The file's `ttl` is that of join tokens.
+        Some(_) if flag.get_id() == "user_ttl" => flag,
         // A flag that the file sets is no longer required.
         Some(found) => flag.default_values(found.clone()).required(false),
         None => flag,

@@ -19,9 +19,10 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tricorn_apiserver::ApiServer;
-use tricorn_cluster::ServerCertificates;
 use tricorn_cluster::join::{ServerMembership, join_server};
 use tricorn_cluster::protocol::Addon;
+use tricorn_cluster::{AGENT_JOINERS, KUBELET_CLIENT, SERVER_JOINERS, ServerCertificates};
+use tricorn_controllers::Reserved;
 use tricorn_registry::Registry;
 use tricorn_store::Store;
 use tricorn_store_rocksdb::RocksDisk;
@@ -78,6 +79,13 @@ async fn serve(
 
     let controllers = Arc::new(tricorn_controllers::Config {
         root_ca_pem: membership.keys.ca.certificate_pem().to_owned(),
+        ca: Some(membership.keys.ca.clone()),
+        reserved: Reserved {
+            users: vec![KUBELET_CLIENT.to_owned()],
+            groups: vec![SERVER_JOINERS.to_owned(), AGENT_JOINERS.to_owned()],
+            hosts: api::server_names(config, &membership.settings)?.all(),
+        },
+        service_account_key: Some(membership.keys.service_account.clone()),
         cluster_cidr: membership.settings.cluster_cidr.clone(),
         node_monitor_grace: config.node_monitor_grace,
         local_storage: !config.disabled.contains(&Addon::LocalStorage),

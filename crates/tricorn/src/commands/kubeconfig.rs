@@ -1,39 +1,181 @@
 //! `tricorn kubeconfig`.
 
-use anyhow::{Context, Result};
+use std::fs::{File, Permissions};
+use std::io::Write;
+use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 
+use anyhow::{Context, Result, bail};
+use k8s_openapi::ByteString;
+use serde_json::{Map, Value, json};
+use tricorn_meta::Timestamp;
+use tricorn_pki::{Identity, Subject, certificate_info};
+
+use super::token::parse_ttl;
 use crate::admin::KubeconfigArgs;
 use crate::yaml;
 
-/// Print the administrator's kubeconfig, which grants full access to the cluster
+/// The lifetimes that the cluster's signer grants.
+const TTL_SECONDS: std::ops::RangeInclusive<i32> = 600..=365 * 24 * 3600;
+
+/// Print the administrator's kubeconfig, or issue one for another user
+///
+/// The administrator's kubeconfig grants full access to the cluster. With --user, this generates a key and has the cluster sign a
+/// certificate for it. That user has no rights until a role is bound to them or to one of their groups.
 #[derive(clap::Args)]
-#[command(after_help = "Examples:\n  tricorn kubeconfig > ~/.kube/config\n  tricorn kubeconfig --server https://api.example.org:6443")]
+#[command(
+    after_help = "Examples:\n  tricorn kubeconfig > ~/.kube/config\n  tricorn kubeconfig --server https://api.example.org:6443\n  tricorn kubeconfig --user alice --group developers --ttl 8h --output-file alice.kubeconfig"
+)]
 pub struct Args {
     #[command(flatten)]
     cluster: KubeconfigArgs,
     /// Replace the server URL, for use from another machine
     #[arg(long)]
     server: Option<String>,
+    /// Issue a certificate for this user
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    user: Option<String>,
+    /// A group of the user; may be repeated
+    #[arg(long = "group", value_name = "GROUP", requires = "user", value_parser = parse_group)]
+    groups: Vec<String>,
+    /// Lifetime of the user's certificate, from 10m to 365d. It cannot be revoked
+    #[arg(long = "ttl", value_name = "TIME", requires = "user", default_value = "24h", value_parser = parse_lifetime)]
+    user_ttl: i32,
+    /// Write to this new file, with mode 0600, instead of standard output
+    #[arg(long, value_name = "FILE")]
+    output_file: Option<PathBuf>,
 }
 
 impl Args {
-    /// Prints the kubeconfig.
-    #[allow(clippy::print_stdout)]
+    /// Prints or writes the kubeconfig.
     pub async fn run(self) -> Result<()> {
+        if let Some(output) = self.output_file.as_ref().filter(|output| output.symlink_metadata().is_ok()) {
+            bail!("{} exists: delete it, or give another --output-file", output.display());
+        }
         let path = self.cluster.path()?;
-        let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-        let Some(server) = self.server else {
-            print!("{text}");
-            return Ok(());
-        };
-        let mut config = yaml::mapping(&text).with_context(|| format!("read {}", path.display()))?;
-        let clusters = config.get_mut("clusters").and_then(|clusters| clusters.as_array_mut());
-        for cluster in clusters.into_iter().flatten() {
-            if let Some(cluster) = cluster.get_mut("cluster").and_then(|cluster| cluster.as_object_mut()) {
-                cluster.insert("server".into(), server.clone().into());
+        let reading = || format!("read {}", path.display());
+        let text = std::fs::read_to_string(&path).with_context(reading)?;
+        if self.user.is_none() && self.server.is_none() {
+            return self.write(&text);
+        }
+        let mut config = Value::from(yaml::mapping(&text).with_context(reading)?);
+        if let Some(server) = &self.server {
+            let clusters = config["clusters"].as_array_mut().into_iter().flatten();
+            for cluster in clusters.filter_map(|named| named.get_mut("cluster")?.as_object_mut()) {
+                cluster.insert("server".into(), json!(server));
             }
         }
-        print!("{}", yaml::to_string(&config)?);
+        let Some(user) = &self.user else { return self.write(&yaml::to_string(&config)?) };
+
+        let (name, cluster) = current_cluster(&config, &path).with_context(reading)?;
+        let subject = Subject { common_name: user.clone(), organizations: self.groups.clone() };
+        let identity = self.cluster.admin().await?.user_certificate(&subject, self.user_ttl).await;
+        let identity = identity.with_context(|| format!("issue a certificate for {user} with the credentials in {}", path.display()))?;
+        let expiry = Timestamp::from(certificate_info(&identity.certificate_pem)?.not_after);
+        self.write(&yaml::to_string(&user_config(name, cluster, user, identity))?)?;
+        eprintln!(
+            "Issued a certificate for {user}, valid until {expiry}. Certificates cannot be revoked: to end access earlier, delete the bindings.\n\
+             The user has no rights until a role is bound to them or to one of their groups, for example:\n  \
+             kubectl create rolebinding NAME --namespace default --clusterrole edit --user '{}'",
+            user.replace('\'', r"'\''")
+        );
         Ok(())
+    }
+
+    fn write(&self, text: &str) -> Result<()> {
+        if let Some(output) = &self.output_file {
+            return Ok(tricorn_pki::files::write_private(output, text)?);
+        }
+        let mut stdout = File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
+        // A shell creates the file of a redirection readable for everyone. Not every file system has modes, so a failure is ignored.
+        if stdout.metadata().is_ok_and(|metadata| metadata.is_file()) {
+            let _ = stdout.set_permissions(Permissions::from_mode(0o600));
+        }
+        stdout.write_all(text.as_bytes()).context("write to standard output")
+    }
+}
+
+/// The name and the connection settings of the current context's cluster. A CA file is inlined, since the result is for another machine.
+fn current_cluster<'a>(config: &'a Value, path: &Path) -> Result<(&'a str, Map<String, Value>)> {
+    let named = |list: &str, name: &Value| config[list].as_array()?.iter().find(|entry| name.is_string() && entry["name"] == *name);
+    let context = named("contexts", &config["current-context"]).context("it has no current context")?;
+    let entry = named("clusters", &context["context"]["cluster"]).context("the cluster of its current context is missing")?;
+    let mut cluster = entry["cluster"].as_object().cloned().unwrap_or_default();
+    // Extensions may hold the administrator's settings for a credential plugin.
+    cluster.shift_remove("extensions");
+    if let Some(Value::String(file)) = cluster.shift_remove("certificate-authority").filter(|file| file != "") {
+        let file = path.with_file_name("").join(file);
+        let pem = std::fs::read(&file).with_context(|| format!("read {}", file.display()))?;
+        cluster.insert("certificate-authority-data".into(), json!(ByteString(pem)));
+    }
+    Ok((entry["name"].as_str().unwrap_or_default(), cluster))
+}
+
+/// The context is named after the user too, so that the result can be merged with other kubeconfigs of the cluster.
+fn user_config(cluster_name: &str, cluster: Map<String, Value>, user: &str, identity: Identity) -> Value {
+    let context = format!("{user}@{cluster_name}");
+    let [certificate, key] = [identity.certificate_pem, identity.key_pem].map(|pem| ByteString(pem.into_bytes()));
+    json!({
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{"name": cluster_name, "cluster": cluster}],
+        "contexts": [{"name": context, "context": {"cluster": cluster_name, "user": context}}],
+        "current-context": context,
+        "users": [{"name": context, "user": {"client-certificate-data": certificate, "client-key-data": key}}],
+    })
+}
+
+fn parse_name(text: &str) -> Result<String, String> {
+    if text.is_empty() || text.trim() != text || text.contains(char::is_control) {
+        return Err("must not be empty, contain control characters, or begin or end with a space".to_owned());
+    }
+    Ok(text.to_owned())
+}
+
+fn parse_group(text: &str) -> Result<String, String> {
+    if text == "system:masters" {
+        return Err("the rights of this group could never be taken back: bind the ClusterRole cluster-admin to the user instead".to_owned());
+    }
+    parse_name(text)
+}
+
+fn parse_lifetime(text: &str) -> Result<i32, String> {
+    let seconds = i32::try_from(parse_ttl(text)?).ok().filter(|seconds| TTL_SECONDS.contains(seconds));
+    seconds.ok_or_else(|| "must be between 10m and 365d".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_current_cluster_is_copied_with_its_ca_inlined() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("ca.crt"), "CA").unwrap();
+        let mut config = json!({
+            "current-context": "work",
+            "contexts": [{"name": "home", "context": {"cluster": "a"}}, {"name": "work", "context": {"cluster": "b"}}],
+            "clusters": [
+                {"name": "a", "cluster": {"server": "https://a"}},
+                {"name": "b", "cluster": {"server": "https://b", "tls-server-name": "c", "certificate-authority": "ca.crt", "extensions": []}},
+            ],
+        });
+        let path = dir.path().join("config");
+        let (name, cluster) = current_cluster(&config, &path).unwrap();
+        assert_eq!(
+            json!([name, cluster]),
+            json!(["b", {"server": "https://b", "tls-server-name": "c", "certificate-authority-data": "Q0E="}])
+        );
+        config["current-context"] = Value::Null;
+        assert_eq!(current_cluster(&config, &path).unwrap_err().to_string(), "it has no current context");
+    }
+
+    #[test]
+    fn a_lifetime_that_the_signer_would_change_is_refused() {
+        assert_eq!(["10m", "8h", "365d"].map(|text| parse_lifetime(text).unwrap()), [600, 28_800, 31_536_000]);
+        for text in ["0", "9m", "366d", "99999d", "soon"] {
+            assert!(parse_lifetime(text).is_err(), "{text}");
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 mod api;
 mod auth;
+mod tokens;
 
 use std::net::IpAddr;
 use std::path::PathBuf;

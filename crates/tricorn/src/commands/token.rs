@@ -99,7 +99,7 @@ fn format_time(seconds: i64) -> String {
 }
 
 /// `90`, `90s`, `30m`, `24h`, `7d` as seconds.
-fn parse_ttl(text: &str) -> Result<i64, String> {
+pub(super) fn parse_ttl(text: &str) -> Result<i64, String> {
     let invalid = || format!("{text:?}: expected a duration such as 30m, 24h or 7d");
     let (number, unit) = match text.find(|letter: char| !letter.is_ascii_digit()) {
         Some(at) => text.split_at(at),

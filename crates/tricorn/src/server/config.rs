@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tricorn_apiserver::{AllowedOrigin, ApiServerConfig, Audit, Authentication, Authorizers, PluginSelection, RuntimeConfig};
+use tricorn_apiserver::{AllowedOrigin, ApiServerConfig, Audit, Authentication, Authorizers, PluginSelection, RuntimeConfig, TokenOptions};
 use tricorn_cluster::join::ServerJoinConfig;
 use tricorn_cluster::protocol::{Addon, NetworkSettings};
 use tricorn_store::{AutoCompaction, Timing};
@@ -56,6 +56,7 @@ pub struct ApiSettings {
     pub audit: Option<Arc<Audit>>,
     pub authentication: Arc<Authentication>,
     pub authorizers: Arc<Authorizers>,
+    pub tokens: TokenOptions,
     pub priority_and_fairness: bool,
     pub max_reading_requests: usize,
     pub max_mutating_requests: usize,
@@ -71,6 +72,7 @@ impl ApiSettings {
             audit: self.audit.clone(),
             authentication: self.authentication.clone(),
             authorizers: self.authorizers.clone(),
+            tokens: self.tokens,
             priority_and_fairness: self.priority_and_fairness,
             max_reading_requests: self.max_reading_requests,
             max_mutating_requests: self.max_mutating_requests,

@@ -74,6 +74,8 @@ pub struct Flags {
     #[arg(long, env = "TRICORN_DISABLE_ADMISSION_PLUGINS", value_name = "PLUGIN", value_delimiter = ',')]
     disable_admission_plugins: Vec<String>,
     #[command(flatten)]
+    tokens: super::tokens::Flags,
+    #[command(flatten)]
     auth: super::auth::AuthFlags,
 }
 
@@ -107,6 +109,7 @@ impl Flags {
             audit,
             authentication,
             authorizers,
+            tokens: self.tokens.options(),
             priority_and_fairness: self.enable_priority_and_fairness,
             max_reading_requests: usize::try_from(self.max_requests_inflight)?,
             max_mutating_requests: usize::try_from(self.max_mutating_requests_inflight)?,
