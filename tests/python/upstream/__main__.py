@@ -14,6 +14,7 @@ import sys
 import admission
 import chain
 import chance
+import conversion
 import courses
 import crd_rules
 import definitions

@@ -52,13 +52,14 @@ FAULTS: dict[str, Callable[[Json], Any]] = {
     "label-invalid": lambda answer: first(answer)["metadata"].update(labels={"a": "!"}),
     "annotation-invalid": lambda answer: first(answer)["metadata"].update(annotations={"!": "a"}),
     "other-metadata": lambda answer: first(answer)["metadata"].update(finalizers=["a/b"], generation=9, annotations={"a": "b"}, labels={}),
+    "unknown-field": lambda answer: first(answer).update(unknown=True),
     "wrong-field-type": lambda answer: first(answer)["spec"].update(size="many", hostPort=None),
 }
 
 
 def convert(stored: Json, api_version: str) -> Json:
-    """The object in the other version, with a field that no version has. In v2 it also has a label."""
-    result = copy.deepcopy(stored) | {"apiVersion": api_version, "unknown": True}
+    """The object in the other version. In v2 it has one more label."""
+    result = copy.deepcopy(stored) | {"apiVersion": api_version}
     old, new = ("size", "replicas") if api_version.endswith("v2") else ("replicas", "size")
     spec, labels = result.get("spec", {}), result["metadata"].setdefault("labels", {})
     for part in (spec, result.get("status", {})):
@@ -144,7 +145,7 @@ def verbs() -> Iterator[Question]:
     yield request("POST", f"{V2}?dryRun=All", port("v2", "dry", {"host": "h"}))
     for path in (V1, V2):
         yield request("GET", f"{path}/a")
-        yield request("GET", f"{path}/b/scale")
+        yield request("GET", f"{path}/a/scale")
         yield request("GET", f"{path}?limit=2")
         yield request("GET", f"{path}?includeObject=Object", accept=TABLE)
         yield request("GET", path, accept=METADATA)

@@ -3,8 +3,8 @@
 use super::{ConnectionPool, Egress, ServiceReference, errors, read_response, trusting};
 use axum::body::Body;
 use bytes::Bytes;
+use http::Request;
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue, USER_AGENT};
-use http::{Request, StatusCode};
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,11 +68,14 @@ impl WebhookClient {
         let exchange = async {
             let (head, body) = pool.send(request).await.map_err(|cause| failed(&cause))?.into_parts();
             let body = read_response(body).await.map_err(WebhookError::Transport)?;
-            if (StatusCode::OK..=StatusCode::PARTIAL_CONTENT).contains(&head.status) {
-                return Ok(body);
-            }
             let content_type = head.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
-            Err(WebhookError::Response { code: head.status.as_u16(), message: errors::response(head.status, content_type, &body) })
+            match head.status.as_u16() {
+                code @ 200..=206 if body.is_empty() => {
+                    Err(WebhookError::Transport(format!("0-length response with status code: {code} and content type: {content_type}")))
+                }
+                200..=206 => Ok(body),
+                code => Err(WebhookError::Response { code, message: errors::response(head.status, content_type, &body) }),
+            }
         };
         tokio::time::timeout(timeout, exchange).await.unwrap_or_else(|_| Err(failed("context deadline exceeded")))
     }

@@ -43,17 +43,15 @@ impl ResourceHandler {
     /// With a webhook, it replaces them with their served form. Other conversions cannot fail or wait, and are left to the encoders.
     pub(crate) async fn convert_stored(&self, objects: &mut [Arc<Object>]) -> Result<(), Status> {
         let Some((kind, webhook)) = self.webhook() else { return Ok(()) };
-        let mut has_other_versions = false;
-        blocking::run_if_large(objects.iter().map(|object| object.body().len()).sum(), || {
-            for object in objects.iter_mut() {
-                if !self.is_version(object.api_version()) {
-                    has_other_versions = true;
-                } else if !kind.is_current(object) {
-                    *object = Arc::new(object.with_content(&kind.read_stored(object)).map_err(Status::internal)?);
-                }
-            }
-            Ok::<_, Status>(())
-        })?;
+        let has_other_versions = objects.iter().any(|object| !self.is_version(object.api_version()));
+        let outdated: Vec<_> =
+            objects.iter_mut().filter(|object| self.is_version(object.api_version()) && !kind.is_current(object)).collect();
+        blocking::run_if_large(outdated.iter().map(|object| object.body().len()).sum(), || {
+            outdated
+                .into_iter()
+                .try_for_each(|object| object.with_content(&kind.read_stored(object)).map(|current| *object = Arc::new(current)))
+        })
+        .map_err(Status::internal)?;
         if has_other_versions { webhook.clone().convert_stored(kind, objects).await } else { Ok(()) }
     }
 
