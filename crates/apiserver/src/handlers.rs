@@ -145,6 +145,11 @@ impl ResourceHandler {
         }
     }
 
+    /// The field behind a Scale's `spec.replicas` in any version of this resource, if that version has a Scale.
+    pub(crate) fn replicas_path(&self, api_version: &str) -> Option<Vec<&str>> {
+        self.custom_kind().map_or_else(|| Some(vec!["spec", "replicas"]), |kind| kind.replicas_path(api_version))
+    }
+
     pub(crate) fn scale_paths(&self) -> Option<ScalePaths> {
         match &self.source {
             Source::Custom(kind) => kind.scale.clone(),

@@ -11,9 +11,13 @@ const SCALE_VERSION: &str = "autoscaling/v1";
 /// The path of the replicas field in a Scale.
 const SCALE_REPLICAS: [&str; 2] = ["spec", "replicas"];
 
-/// Returns the managed fields of a Scale: the object's entries that own the field at the path `replicas`.
-pub fn to_scale(managed: Option<&Value>, replicas: &[&str]) -> Result<Vec<Value>, Status> {
-    let owners = managed_fields::decode(managed)?.into_iter().filter(|entry| entry.fields.has_fields(replicas));
+/// Returns the managed fields of a Scale: the object's entries that own its replicas.
+///
+/// `replicas` returns the path of that field in an API version, if the version has a Scale.
+pub fn to_scale<'p>(managed: Option<&Value>, replicas: impl Fn(&str) -> Option<Vec<&'p str>>) -> Result<Vec<Value>, Status> {
+    let owners = managed_fields::decode(managed)?
+        .into_iter()
+        .filter(|entry| replicas(&entry.api_version).is_some_and(|path| entry.fields.has_fields(&path)));
     let fields = only(&SCALE_REPLICAS);
     Ok(managed_fields::encode(
         owners.map(|entry| Entry { api_version: SCALE_VERSION.to_owned(), fields: fields.clone(), ..entry }).collect(),
@@ -23,19 +27,25 @@ pub fn to_scale(managed: Option<&Value>, replicas: &[&str]) -> Result<Vec<Value>
 /// Returns the managed fields of an object of version `api_version` after a write to its Scale.
 ///
 /// A manager that lost the Scale's replicas loses the object's. Like upstream, a new owner gets an entry with only that field and no time.
-pub fn from_scale(managed: Option<&Value>, scale: Option<&Value>, replicas: &[&str], api_version: &str) -> Result<Vec<Value>, Status> {
+pub fn from_scale<'p>(
+    managed: Option<&Value>,
+    scale: Option<&Value>,
+    replicas: impl Fn(&str) -> Option<Vec<&'p str>>,
+    api_version: &str,
+) -> Result<Vec<Value>, Status> {
     let mut owners = managed_fields::decode(scale)?;
     owners.retain(|entry| entry.fields.has_fields(&SCALE_REPLICAS));
-    let path = only(replicas);
     let mut entries = managed_fields::decode(managed)?;
-    for entry in entries.iter_mut().filter(|entry| entry.fields.has_fields(replicas)) {
+    for entry in &mut entries {
+        let Some(path) = replicas(&entry.api_version).filter(|path| entry.fields.has_fields(path)) else { continue };
         let same =
             |owner: &Entry| (&owner.manager, owner.applied, &owner.subresource) == (&entry.manager, entry.applied, &entry.subresource);
         match owners.iter().position(same) {
             Some(at) => drop(owners.remove(at)),
-            None => entry.fields.subtract(&path),
+            None => entry.fields.subtract(&only(&path)),
         }
     }
+    let path = replicas(api_version).map(|path| only(&path)).unwrap_or_default();
     entries.extend(owners.into_iter().map(|owner| Entry {
         api_version: api_version.to_owned(),
         fields: path.clone(),
@@ -68,14 +78,14 @@ mod tests {
             entry("other", "Update", "apps/v1", "", json!({"f:metadata": {"f:labels": {}}})),
             entry("scaler", "Update", "apps/v1", "scale", json!({"f:spec": {"f:replicas": {}}})),
         ]);
-        let path = ["spec", "replicas"];
-        let scale = to_scale(Some(&before), &path).unwrap();
+        let path = |_: &str| Some(vec!["spec", "replicas"]);
+        let scale = to_scale(Some(&before), path).unwrap();
         let owners: Vec<_> = scale.iter().map(|entry| (entry["manager"].clone(), entry["apiVersion"].clone())).collect();
         assert_eq!(owners, [(json!("owner"), json!("autoscaling/v1")), (json!("scaler"), json!("autoscaling/v1"))]);
         // An unchanged Scale leaves the entries unchanged.
-        assert_eq!(json!(from_scale(Some(&before), Some(&json!(scale)), &path, "apps/v1").unwrap()), before);
+        assert_eq!(json!(from_scale(Some(&before), Some(&json!(scale)), path, "apps/v1").unwrap()), before);
         let changed = json!([entry("taker", "Apply", "autoscaling/v1", "scale", json!({"f:spec": {"f:replicas": {}}}))]);
-        let after = from_scale(Some(&before), Some(&changed), &path, "apps/v1").unwrap();
+        let after = from_scale(Some(&before), Some(&changed), path, "apps/v1").unwrap();
         let expected = json!([
             managed_fields::new_entry("taker", "Apply", "apps/v1", None, "scale", json!({"f:spec": {"f:replicas": {}}})),
             entry("owner", "Apply", "apps/v1", "", json!({"f:spec": {"f:paused": {}}})),
@@ -85,12 +95,12 @@ mod tests {
     }
 
     #[test]
-    fn replicas_path_is_configurable() {
+    fn each_entry_has_the_replicas_path_of_its_version() {
         let before = json!([entry("a", "Update", "x.example/v1", "", json!({"f:spec": {".": {}, "f:size": {".": {}, "f:wanted": {}}}}))]);
-        let path = ["spec", "size", "wanted"];
-        assert_eq!(to_scale(Some(&before), &path).unwrap()[0]["fieldsV1"], json!({"f:spec": {"f:replicas": {}}}));
-        assert!(to_scale(Some(&before), &["spec", "replicas"]).unwrap().is_empty());
-        let left = from_scale(Some(&before), None, &path, "x.example/v1").unwrap();
+        let path = |version: &str| Some(if version == "x.example/v1" { vec!["spec", "size", "wanted"] } else { vec!["spec", "replicas"] });
+        assert_eq!(to_scale(Some(&before), path).unwrap()[0]["fieldsV1"], json!({"f:spec": {"f:replicas": {}}}));
+        assert!(to_scale(Some(&before), |_| None).unwrap().is_empty());
+        let left = from_scale(Some(&before), None, path, "x.example/v2").unwrap();
         assert_eq!(left[0]["fieldsV1"], json!({"f:spec": {".": {}, "f:size": {}}}));
     }
 }

@@ -52,7 +52,7 @@ def compared(name, ask):
 
 
 counts, met = collections.Counter(), set()
-areas = (itself, discovery, chain, verbs, definitions, crd_rules, stories, courses, admission, trust, running, sockets, habits, published, fields, chance)
+areas = (itself, discovery, chain, verbs, definitions, crd_rules, conversion, stories, courses, admission, trust, running, sockets, habits, published, fields, chance)
 chosen = os.environ.get("AREAS", "").split()
 for area in (area for area in areas if area.__name__ in chosen or not chosen):
     for name, ask in area.questions(servers):

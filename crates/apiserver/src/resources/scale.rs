@@ -64,16 +64,16 @@ async fn write(pipeline: &WritePipeline, context: &RequestContext, target: Targe
     let make = |old: Arc<Value>| async move {
         let mut new = Value::clone(&old);
         let mut before = scale(paths, &new);
-        let path: Vec<&str> = paths.spec_replicas.iter().map(String::as_str).collect();
+        let path = |api_version: &str| target.handler.replicas_path(api_version);
         let managed = old["metadata"].get("managedFields");
-        before["metadata"]["managedFields"] = to_scale(managed, &path)?.into();
+        before["metadata"]["managedFields"] = to_scale(managed, path)?.into();
         let after = updated_scale(context, target, parameters, &before, sent)?;
         let mut request = Admission::write_request(context, target, parameters, Some(Arc::new(before)), after);
         complete_unstored(&mut request);
         pipeline.admission.mutate(context, target.handler, &mut request).await?;
         let after = request.object.unwrap_or_default();
         apply_to(target, paths, &mut new, &after)?;
-        let managed = from_scale(managed, after["metadata"].get("managedFields"), &path, &target.handler.api_version())?;
+        let managed = from_scale(managed, after["metadata"].get("managedFields"), path, &target.handler.api_version())?;
         if let Some(metadata) = object_meta::metadata(&mut new) {
             for field in ["resourceVersion", "uid"] {
                 object_meta::put_field(metadata, field, after["metadata"].get(field).cloned());

@@ -63,6 +63,12 @@ impl CustomKind {
         self.schema_of(api_version).filter(|_| is_of_group).map(|schema| schema.node())
     }
 
+    /// The `specReplicasPath` of a version, served or not.
+    pub(crate) fn replicas_path(&self, api_version: &str) -> Option<Vec<&str>> {
+        let path = self.schema_of(api_version)?.version()["subresources"]["scale"]["specReplicasPath"].as_str()?;
+        Some(split_scale_path(path).collect())
+    }
+
     /// The input for this version's OpenAPI documents.
     pub(crate) fn published(&self) -> CustomResourceVersion<'_> {
         CustomResourceVersion { resource: &self.schema.resource, list_kind: &self.list_kind, version: self.schema.version() }
@@ -305,6 +311,11 @@ fn deprecation(spec: &Value, version: &Value) -> Option<String> {
     Some(format!("{group}/{old} {kind} is deprecated{}", instead.unwrap_or_default()))
 }
 
+/// The paths of the scale subresource are called JSONPaths, but upstream only splits them at dots.
+fn split_scale_path(path: &str) -> impl Iterator<Item = &str> {
+    path.strip_prefix('.').unwrap_or(path).split('.')
+}
+
 fn custom_kind(
     crd: &Value,
     schema: &Arc<Schema>,
@@ -313,8 +324,7 @@ fn custom_kind(
     webhook: Option<Arc<dyn ConversionWebhook>>,
 ) -> CustomKind {
     let (spec, version, resource) = (&crd["spec"], schema.version(), &schema.resource);
-    // These are called JSONPaths, but upstream only splits them at dots.
-    let path = |text: &str| text.strip_prefix('.').unwrap_or(text).split('.').map(str::to_owned).collect::<Vec<_>>();
+    let path = |text: &str| split_scale_path(text).map(str::to_owned).collect::<Vec<_>>();
     let scale = version["subresources"].get("scale").map(|scale| ScalePaths {
         spec_replicas: path(scale["specReplicasPath"].as_str().unwrap_or_default()),
         status_replicas: path(scale["statusReplicasPath"].as_str().unwrap_or_default()),

@@ -78,6 +78,43 @@ async fn managers_own_fields_across_versions() {
 }
 
 #[tokio::test]
+async fn scaling_takes_the_replicas_from_a_manager_of_another_version() {
+    let fixture = Fixture::start().await;
+    ok(fixture.apply("v1", "old", json!({"hostPort": "h:1", "size": 1})).await);
+    ok(fixture.api.patch(&format!("{V2}/a/scale?fieldManager=scaler"), &json!({"spec": {"replicas": 2}})).await);
+    let stored = fixture.stored("a").await;
+    assert_eq!([owned(&stored, "old"), owned(&stored, "scaler")], [["f:hostPort"], ["f:replicas"]]);
+    fixture.stop().await;
+}
+
+#[tokio::test]
+async fn admission_webhooks_see_the_version_that_they_matched() {
+    let fixture = Fixture::start().await;
+    let admission = MockWebhook::start(|review| {
+        let response = json!({"uid": review["request"]["uid"], "allowed": true});
+        let answer = json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response});
+        std::future::ready(Response::new(Body::from(answer.to_string())))
+    })
+    .await;
+    fixture.create("a", "h:1").await;
+    let webhook = |version: &str| {
+        let rule = json!({"apiGroups": ["sea.example"], "apiVersions": [version], "resources": ["ports"], "operations": ["UPDATE"]});
+        json!({
+            "name": format!("{version}.sea.example"), "clientConfig": admission.client_config(), "rules": [rule],
+            "sideEffects": "None", "admissionReviewVersions": ["v1"],
+        })
+    };
+    let configuration = json!({"metadata": {"name": "a"}, "webhooks": [webhook("v2"), webhook("v1")]});
+    fixture.api.create("/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations", &configuration).await;
+    ok(fixture.api.patch(&format!("{V2}/a"), &json!({"spec": {"port": "2"}})).await);
+    let specs = |review: &Value| json!([review["request"]["oldObject"]["spec"], review["request"]["object"]["spec"]]);
+    let expected = [json!([{"host": "h", "port": "1"}, {"host": "h", "port": "2"}]), json!([{"hostPort": "h:1"}, {"hostPort": "h:2"}])];
+    assert_eq!(admission.requests().iter().map(specs).collect::<Vec<_>>(), expected);
+    assert_eq!(fixture.stored("a").await["spec"], json!({"hostPort": "h:2"}));
+    fixture.stop().await;
+}
+
+#[tokio::test]
 async fn a_failing_webhook_changes_nothing_and_spares_the_storage_version() {
     let fixture = Fixture::start().await;
     let (api, one) = (&fixture.api, format!("{V2}/a"));
