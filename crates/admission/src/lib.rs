@@ -9,9 +9,11 @@
 mod attributes;
 mod chain;
 mod cluster_reader;
+pub mod expression;
 mod matching;
 mod plugin;
 pub mod plugins;
+pub mod policy;
 mod reinvocation;
 mod selection;
 

@@ -3,11 +3,13 @@
 mod configurations;
 mod dispatch;
 mod metrics;
+mod policy;
 mod webhook;
 
 pub(crate) use configurations::Configurations;
 pub(crate) use dispatch::Dispatch;
 pub(crate) use metrics::AdmissionMetrics;
+pub(crate) use policy::check_param_access;
 
 use crate::context::RequestContext;
 use crate::egress::Egress;
@@ -15,6 +17,7 @@ use crate::handlers::ResourceHandler;
 use crate::storage::Storage;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
+use policy::{MutatingPolicies, ValidatingPolicies};
 use prometheus_client::registry::Registry;
 use serde_json::Value;
 use std::sync::Arc;
@@ -61,8 +64,10 @@ struct Progress {
 impl DynamicAdmission {
     pub(crate) fn new(storage: Arc<Storage>, egress: &Arc<Egress>, selection: &PluginSelection) -> Self {
         // Policies come before webhooks.
-        let mut mutating: Vec<Box<dyn DynamicPlugin>> = vec![Box::new(MutatingWebhooks::new(&storage.registry, egress))];
-        let mut validating: Vec<Box<dyn DynamicPlugin>> = vec![Box::new(ValidatingWebhooks::new(&storage.registry, egress))];
+        let mut mutating: Vec<Box<dyn DynamicPlugin>> =
+            vec![Box::new(MutatingPolicies::new(&storage)), Box::new(MutatingWebhooks::new(&storage.registry, egress))];
+        let mut validating: Vec<Box<dyn DynamicPlugin>> =
+            vec![Box::new(ValidatingPolicies::new(&storage)), Box::new(ValidatingWebhooks::new(&storage.registry, egress))];
         for plugins in [&mut mutating, &mut validating] {
             plugins.retain(|plugin| selection.is_enabled(plugin.name()));
         }

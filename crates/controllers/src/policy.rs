@@ -1,5 +1,6 @@
-//! Controllers of the `policy` group.
+//! Controllers of disruption budgets and admission policies.
 
+mod admission_status;
 mod disruption;
 mod stale_condition;
 
@@ -9,4 +10,5 @@ use crate::framework::Manager;
 pub(crate) fn register(manager: &mut Manager) {
     manager.add("disruption-controller", disruption::run);
     manager.add("disruption-controller", stale_condition::run);
+    manager.add("validatingadmissionpolicy-status-controller", admission_status::run);
 }

@@ -2,6 +2,7 @@
 //!
 //! This crate is pure. It must not depend on sockets, files, a clock or a store: the current time is always an argument.
 
+pub mod admission_cel;
 pub mod catalog;
 pub mod columns;
 pub mod cron;

@@ -22,6 +22,7 @@ import discovery
 import fields
 import habits
 import itself
+import policies
 import published
 import running
 import sockets
@@ -35,7 +36,7 @@ lines = (pathlib.Path(__file__).parent / "known.txt").read_text(encoding="utf-8"
 known = [re.compile(line) for line in lines if line and not line.startswith("#")]
 servers = [Server(path) for path in sys.argv[1:3]]
 # Upstream's server runs without controllers. Ours would rewrite the statuses that the requests set, so these lose their roles.
-for controller in ("cronjob-controller", "disruption-controller", "persistent-volume-binder"):
+for controller in ("cronjob-controller", "disruption-controller", "persistent-volume-binder", "validatingadmissionpolicy-status-controller"):
     deleted = servers[0].ask("DELETE", f"/apis/rbac.authorization.k8s.io/v1/clusterrolebindings/system:controller:{controller}")
     if deleted["code"] != 200:
         sys.exit(f"failed to delete the role binding of {controller}: {deleted}")
@@ -52,7 +53,7 @@ def compared(name, ask):
 
 
 counts, met = collections.Counter(), set()
-areas = (itself, discovery, chain, verbs, definitions, crd_rules, conversion, stories, courses, admission, trust, running, sockets, habits, published, fields, chance)
+areas = (itself, discovery, chain, verbs, definitions, crd_rules, conversion, stories, courses, admission, policies, trust, running, sockets, habits, published, fields, chance)
 chosen = os.environ.get("AREAS", "").split()
 for area in (area for area in areas if area.__name__ in chosen or not chosen):
     for name, ask in area.questions(servers):

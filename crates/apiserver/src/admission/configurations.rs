@@ -36,11 +36,6 @@ impl<T> Compiled<T> {
         self.entries.iter().map(|(_, compiled)| compiled)
     }
 
-    /// The compiled form of the object with this name.
-    pub(crate) fn get(&self, name: &str) -> Option<&Arc<T>> {
-        self.entry(name).map(|(_, compiled)| compiled)
-    }
-
     fn entry(&self, name: &str) -> Option<&(Arc<Object>, Arc<T>)> {
         self.entries.get(self.entries.binary_search_by(|(object, _)| object.name().cmp(name)).ok()?)
     }

@@ -8,13 +8,14 @@ pub(super) use mutating::MutatingWebhooks;
 pub(super) use validating::ValidatingWebhooks;
 
 use super::metrics::CallOutcome;
-use super::{Configurations, Dispatch};
+use super::{Configurations, Dispatch, policy};
 use crate::egress::{Egress, WebhookClient, WebhookError};
 use crate::{blocking, object_meta};
 use review::{EncodedRequest, ReviewVersion, Verdict};
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tricorn_admission::expression::{Input, MatchConditions};
 use tricorn_admission::{Matched, Matcher, Phase};
 use tricorn_meta::Status;
 use tricorn_meta::json::{list, text};
@@ -32,7 +33,7 @@ struct Webhook {
     /// Identifies it among all webhooks of its phase. Names can repeat in configurations that were made through v1beta1.
     key: String,
     matcher: Matcher,
-    conditions: Vec<Value>,
+    conditions: MatchConditions,
     client: WebhookClient,
     /// `None` if it accepts no version that this server sends.
     review_version: Option<ReviewVersion>,
@@ -84,7 +85,7 @@ impl Webhook {
             name: text(webhook, "name").to_owned(),
             key: format!("{configuration}/{index}"),
             matcher: Matcher::of_webhook(webhook),
-            conditions: list(webhook, "matchConditions").to_vec(),
+            conditions: MatchConditions::compile(&webhook["matchConditions"]),
             client: egress.webhook(&webhook["clientConfig"]),
             review_version: list(webhook, "admissionReviewVersions").iter().filter_map(Value::as_str).find_map(ReviewVersion::parse),
             timeout: Duration::from_secs(seconds.clamp(1, MAX_TIMEOUT_SECONDS)),
@@ -101,8 +102,10 @@ impl Webhook {
         if self.conditions.is_empty() {
             return Ok(Some(matched));
         }
-        let (request, start) = (dispatch.request(), Instant::now());
-        let verdict: Result<bool, &str> = Err("match conditions are not supported");
+        let (request, objects, start) = (dispatch.request(), dispatch.objects(&matched), Instant::now());
+        let Matched { resource, kind } = &matched;
+        let input = Input { attributes: request, kind, resource, object: objects.object, old_object: objects.old_object };
+        let verdict = policy::match_conditions(&self.conditions, input, dispatch.cluster).await;
         let matches = verdict.as_ref().ok().copied();
         dispatch.metrics.match_conditions("webhook", &self.name, self.phase, request.operation, matches, start.elapsed());
         match verdict {

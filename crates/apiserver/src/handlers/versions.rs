@@ -82,7 +82,6 @@ impl ResourceHandler {
     }
 
     /// Stored objects as this version serves them.
-    #[allow(dead_code)]
     pub(crate) async fn read_in_version(&self, mut objects: Vec<Arc<Object>>) -> Result<Vec<Arc<Value>>, Status> {
         self.convert_stored(&mut objects).await?;
         let read = |object: &Arc<Object>| match self.serves_as_stored(object) {

@@ -11,6 +11,7 @@ mod managed_fields;
 
 use super::admission::{Admission, complete_unstored};
 use super::options::WriteParameters;
+use crate::admission::check_param_access;
 use crate::allocator::{HeldAllocations, ServiceAllocator, ServiceWrite};
 use crate::auth::Authorization;
 use crate::blocking;
@@ -251,6 +252,9 @@ impl WritePipeline {
         let mut errors = handler.run_validation(validate).await;
         handler.check_rules(context, &new, stored, &mut errors).await;
         errors.extend(self.admission.check_admin_access(target, stored, &new).await?);
+        if errors.is_empty() {
+            errors.extend(check_param_access(&self.storage, &self.admission, &context.user, target, stored, &new).await);
+        }
         if !errors.is_empty() {
             return Err(invalid(target, errors));
         }

@@ -1,4 +1,4 @@
-//! Validation of admission policies and their bindings. CEL expressions are not compiled here.
+//! Validation of admission policies and their bindings.
 
 use std::collections::HashSet;
 
@@ -6,23 +6,24 @@ use tricorn_meta::field::truncate_to_bytes;
 use tricorn_meta::{FieldError, names};
 
 use super::webhook;
+use crate::admission_cel::{Compiler, Usage};
 use crate::validation::{ErrorList, Field, metadata};
 
 pub(super) fn validate(kind: &str, object: &Field<'_>, errors: &mut ErrorList) {
     let spec = object.get("spec");
     match kind {
         "ValidatingAdmissionPolicy" => {
-            validate_policy(&spec, errors);
-            validate_validations(object, &spec, errors);
+            let compiler = validate_policy(&spec, errors);
+            validate_validations(object, &spec, &compiler, errors);
         }
         "MutatingAdmissionPolicy" => {
-            validate_policy(&spec, errors);
+            let compiler = validate_policy(&spec, errors);
             validate_no_delete_operation(&spec.get("matchConstraints"), errors);
             spec.get("reinvocationPolicy").check_one_of_if_set(&["IfNeeded", "Never"], errors);
             if spec.get("mutations").is_empty() {
                 spec.get("mutations").required("mutations must contain at least one item", errors);
             }
-            spec.get("mutations").items().for_each(|m| validate_mutation(&m, errors));
+            spec.get("mutations").items().for_each(|m| validate_mutation(&m, &compiler, errors));
         }
         "ValidatingAdmissionPolicyBinding" => {
             validate_binding(&spec, errors);
@@ -45,26 +46,28 @@ fn validate_no_delete_operation(matching: &Field<'_>, errors: &mut ErrorList) {
 }
 
 /// Validates that a mutation has exactly the field that its `patchType` names.
-fn validate_mutation(field: &Field<'_>, errors: &mut ErrorList) {
+fn validate_mutation(field: &Field<'_>, compiler: &Compiler, errors: &mut ErrorList) {
     let kind = field.get("patchType");
     kind.require_one_of(&["ApplyConfiguration", "JSONPatch"], errors);
-    let (own, other) = match kind.text() {
-        "ApplyConfiguration" => ("applyConfiguration", "jsonPatch"),
-        "JSONPatch" => ("jsonPatch", "applyConfiguration"),
+    let (own, other, usage) = match kind.text() {
+        "ApplyConfiguration" => ("applyConfiguration", "jsonPatch", Usage::ApplyConfiguration),
+        "JSONPatch" => ("jsonPatch", "applyConfiguration", Usage::JsonPatch),
         _ => return,
     };
     let (patch, stray) = (field.get(own), field.get(other));
     if !patch.is_set() {
         patch.required(&format!("must be specified when patchType is {}", kind.text()), errors);
-    } else if patch.get("expression").text().trim().is_empty() {
-        patch.get("expression").required("", errors);
+    } else {
+        webhook::validate_trimmed_expression(&patch.get("expression"), compiler, usage, errors);
     }
     if stray.is_set() {
         stray.invalid_with_value(format!("{{{other}}}"), format!("must not be specified when patchType is {}", kind.text()), errors);
     }
 }
 
-fn validate_policy(spec: &Field<'_>, errors: &mut ErrorList) {
+/// Validates what both kinds of policy have, and returns a compiler that knows the policy's variables.
+fn validate_policy(spec: &Field<'_>, errors: &mut ErrorList) -> Compiler {
+    let mut compiler = Compiler::for_policy(spec.value);
     spec.get("failurePolicy").check_one_of_if_set(&["Fail", "Ignore"], errors);
     if spec.get("paramKind").is_set() {
         validate_param_kind(&spec.get("paramKind"), errors);
@@ -76,7 +79,7 @@ fn validate_policy(spec: &Field<'_>, errors: &mut ErrorList) {
         validate_match_resources(&matching, errors);
         matching.get("resourceRules").require(errors);
     }
-    webhook::validate_match_conditions(&spec.get("matchConditions"), errors);
+    webhook::validate_match_conditions(&spec.get("matchConditions"), &compiler, errors);
     for variable in spec.get("variables").items() {
         let (name, expression) = (variable.get("name"), variable.get("expression"));
         if name.text().trim().is_empty() {
@@ -86,8 +89,11 @@ fn validate_policy(spec: &Field<'_>, errors: &mut ErrorList) {
         }
         if expression.text().trim().is_empty() {
             expression.required("expression is not specified", errors);
+        } else if let Err(why) = compiler.add_variable(name.text(), expression.text()) {
+            expression.invalid(why, errors);
         }
     }
+    compiler
 }
 
 /// CEL's reserved words.
@@ -140,7 +146,7 @@ fn validate_match_resources(field: &Field<'_>, errors: &mut ErrorList) {
 const AUDIT_ANNOTATIONS_MAX: usize = 20;
 const ANNOTATION_MAX_BYTES: usize = 5 * 1024;
 
-fn validate_validations(object: &Field<'_>, spec: &Field<'_>, errors: &mut ErrorList) {
+fn validate_validations(object: &Field<'_>, spec: &Field<'_>, compiler: &Compiler, errors: &mut ErrorList) {
     let (validations, annotations) = (spec.get("validations"), spec.get("auditAnnotations"));
     if validations.is_empty() && annotations.is_empty() {
         for list in [&validations, &annotations] {
@@ -152,15 +158,21 @@ fn validate_validations(object: &Field<'_>, spec: &Field<'_>, errors: &mut Error
         let (expression, message, dynamic) = (rule.get("expression"), rule.get("message"), rule.get("messageExpression"));
         if expression.text().trim().is_empty() {
             expression.required("expression is not specified", errors);
+        } else if let Err(why) = compiler.compile(Usage::Validation, expression.text()) {
+            expression.invalid(why, errors);
         }
-        if !dynamic.is_empty() && dynamic.text().trim().is_empty() {
-            dynamic.invalid("must be non-empty if specified", errors);
+        if !dynamic.is_empty() {
+            if dynamic.text().trim().is_empty() {
+                dynamic.invalid("must be non-empty if specified", errors);
+            } else if let Err(why) = compiler.compile(Usage::Message, dynamic.text()) {
+                dynamic.invalid(why, errors);
+            }
         }
         let trimmed = message.text().trim();
         if !message.is_empty() && trimmed.is_empty() {
-            message.invalid("message must be non-empty if specified", errors);
+            message.invalid("must be non-empty if specified", errors);
         } else if trimmed.contains(['\n', '\r']) {
-            message.invalid("message must not contain line breaks", errors);
+            message.invalid("must not contain line breaks", errors);
         }
         rule.get("reason").check_one_of_if_set(&["Forbidden", "Invalid", "RequestEntityTooLarge"], errors);
     }
@@ -177,6 +189,8 @@ fn validate_validations(object: &Field<'_>, spec: &Field<'_>, errors: &mut Error
             expression.required("valueExpression is not specified", errors);
         } else if expression.text().trim().len() > ANNOTATION_MAX_BYTES {
             expression.required(&format!("must not exceed {ANNOTATION_MAX_BYTES} bytes in length"), errors);
+        } else if let Err(why) = compiler.compile(Usage::AuditAnnotation, expression.text().trim()) {
+            expression.invalid(why, errors);
         }
     }
 }

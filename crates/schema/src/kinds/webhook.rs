@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use tricorn_meta::names;
 
+use crate::admission_cel::{Compiler, Usage};
 use crate::validation::{ErrorList, Field, metadata};
 
 /// Validates a configuration of webhooks.
@@ -43,7 +44,7 @@ fn validate_webhook(hook: &Field<'_>, errors: &mut ErrorList) {
         metadata::validate_selector(&hook.get(key), errors);
     }
     validate_client_config(&hook.get("clientConfig"), errors);
-    validate_match_conditions(&hook.get("matchConditions"), errors);
+    validate_match_conditions(&hook.get("matchConditions"), &Compiler::for_webhook(), errors);
     validate_versions(&hook.get("admissionReviewVersions"), "must specify one of v1, v1beta1", errors);
 }
 
@@ -120,15 +121,23 @@ pub(super) fn validate_versions(list: &Field<'_>, message: &str, errors: &mut Er
 
 const CONDITIONS_MAX: usize = 64;
 
-/// Validates match conditions. Their CEL expressions are not compiled here.
-pub(super) fn validate_match_conditions(list: &Field<'_>, errors: &mut ErrorList) {
+/// Validates a required expression. As upstream, errors show it without the space around it.
+pub(super) fn validate_trimmed_expression(field: &Field<'_>, compiler: &Compiler, usage: Usage, errors: &mut ErrorList) {
+    let source = field.text().trim();
+    if source.is_empty() {
+        field.required("", errors);
+    } else if let Err(why) = compiler.compile(usage, source) {
+        field.invalid_with_value(source, why, errors);
+    }
+}
+
+/// Validates the match conditions of a webhook or a policy.
+pub(super) fn validate_match_conditions(list: &Field<'_>, compiler: &Compiler, errors: &mut ErrorList) {
     list.check_max_items(CONDITIONS_MAX, errors);
     let mut seen = HashSet::new();
     for condition in list.items() {
-        let (name, expression) = (condition.get("name"), condition.get("expression"));
-        if expression.text().trim().is_empty() {
-            expression.required("", errors);
-        }
+        validate_trimmed_expression(&condition.get("expression"), compiler, Usage::MatchCondition, errors);
+        let name = condition.get("name");
         name.require_format(names::qualified_name, errors);
         if !name.is_empty() {
             name.check_unique(&mut seen, errors);

@@ -298,7 +298,7 @@ fn policies() {
         ),
         (
             spec(json!({"validations": [{"expression": "true", "message": "a\nb"}]})),
-            "spec.validations[0].message: Invalid value: \"a\\nb\": message must not contain line breaks",
+            "spec.validations[0].message: Invalid value: \"a\\nb\": must not contain line breaks",
         ),
         (spec(json!({"matchConstraints": null})), "spec.matchConstraints: Required value"),
         (
@@ -337,7 +337,7 @@ fn policies() {
             "spec.paramRef: Required value: one of name or selector must be specified",
         ),
     ]);
-    let patch = json!({"patchType": "JSONPatch", "jsonPatch": {"expression": "[]"}});
+    let patch = json!({"patchType": "JSONPatch", "jsonPatch": {"expression": "[JSONPatch{op: 'remove', path: '/a'}]"}});
     let changing = of("MutatingAdmissionPolicy", spec(json!({"matchConstraints": matching, "mutations": [patch]})));
     let mutation = |m: Value| spec(json!({"mutations": [merged(patch.clone(), &m)]}));
     let deleting = json!([{"operations": ["CREATE", "DELETE"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]}]);
