@@ -115,7 +115,7 @@ SPEC_SCHEMAS: list[Json] = [
 
 POSITIVE = ruled(INT, "self > 0")
 IMMUTABLE = "self == oldSelf"
-MESSAGES = ("'a is ' + string(self.a)", "self.b", "string(1 / (self.a - self.a))", "' '", r"'a\nb'", "oldSelf.b")
+MESSAGES = ("'a is %d'.format([self.a])", "self.b", "string(1 / (self.a - self.a))", "' '", r"'a\nb'", "oldSelf.b")
 # The fields of a Widget's spec: each with its schema, and values. Each value is created, and is updated to each of the others.
 FIELDS: dict[str, tuple[Json, list[Any]]] = {
     "positive": (POSITIVE, [1, 0, -1]),
@@ -134,7 +134,7 @@ FIELDS: dict[str, tuple[Json, list[Any]]] = {
     "key": (ruled(map_of(INT), {"rule": "'x' in self", "fieldPath": ".x", "reason": "FieldValueDuplicate"}), [{"y": 1}]),
     "immutable": (ruled(PAIR, IMMUTABLE), [{"a": 1}, {"a": 1, "b": ""}]),
     "optional": (
-        ruled(INT, {"rule": "self > oldSelf.orValue(0)", "optionalOldSelf": True, "messageExpression": "'was ' + string(oldSelf.value())"}),
+        ruled(INT, {"rule": "self > oldSelf.orValue(0)", "optionalOldSelf": True, "messageExpression": "string(oldSelf.value())"}),
         [0, 1],
     ),
     "set": (ruled(list_of(INT, maxItems=5) | {"x-kubernetes-list-type": "set"}, IMMUTABLE), [[1, 2], [2, 1], [1]]),
