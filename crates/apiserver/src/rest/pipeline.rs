@@ -21,7 +21,7 @@ use crate::handlers::custom::crd;
 use crate::handlers::warnings::{AFTER_ADMISSION, dedup_owner_references};
 use crate::object_meta;
 use crate::storage::Storage;
-use checks::{check_admitted, check_identity, invalid, is_unchanged};
+use checks::{changes_only_ownership, check_admitted, check_identity, invalid, is_unchanged};
 use futures::future::BoxFuture;
 use serde_json::Value;
 use std::sync::Arc;
@@ -186,7 +186,9 @@ impl WritePipeline {
     fn mutate<'a>(&'a self, write: Write<'a>, old: Option<&'a Arc<Value>>, mut new: Value) -> BoxFuture<'a, Result<Value, Status>> {
         Box::pin(async move {
             let Write { context, target, parameters, .. } = write;
-            target.handler.default(&mut new);
+            if !old.is_some_and(|old| changes_only_ownership(write, old, &new)) {
+                target.handler.default(&mut new);
+            }
             target.handler.translate_input(&mut new, target.subresource, old.is_none());
             if !context.is_patch() {
                 dedup_owner_references(context, &mut new, "");

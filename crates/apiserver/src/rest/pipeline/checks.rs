@@ -1,6 +1,6 @@
 //! Checks of an incoming object against the request's URL and against the stored object.
 
-use super::Write;
+use super::{ManagedFields, Write};
 use crate::codec::decode::cannot_be_handled;
 use crate::handlers::Target;
 use crate::object_meta;
@@ -184,6 +184,21 @@ pub(super) fn is_unchanged(old: &Value, new: &Value) -> bool {
         ("metadata", Some(before)) => same_metadata(before, value),
         (_, before) => before.is_some_and(|before| equal(before, value)),
     })
+}
+
+/// Whether this is an apply, through a custom resource's other version, that changes nothing but `managedFields`. As upstream, it gets no
+/// defaults: one that the storage version cannot hold would increment the generation with every apply.
+pub(super) fn changes_only_ownership(write: Write<'_>, old: &Value, new: &Value) -> bool {
+    let handler = write.target.handler;
+    let contains = |one: &Value, other: &Value, ignored: &str| {
+        other.as_object().into_iter().flatten().all(|(name, value)| name == ignored || one.get(name).is_some_and(|own| equal(own, value)))
+    };
+    let same = |old: &Value, new: &Value, ignored: &str| contains(old, new, ignored) && contains(new, old, ignored);
+    write.managed_fields == ManagedFields::Recorded
+        && !handler.is_builtin()
+        && handler.version != handler.resource.storage_version
+        && same(old, new, "metadata")
+        && same(&old["metadata"], &new["metadata"], "managedFields")
 }
 
 fn same_metadata(old: &Value, new: &Value) -> bool {

@@ -78,6 +78,17 @@ async fn managers_own_fields_across_versions() {
 }
 
 #[tokio::test]
+async fn a_repeated_apply_writes_nothing_even_if_conversion_drops_a_default() {
+    let fixture = Fixture::start().await;
+    let mut changed = versions("v1");
+    set(&mut changed[1], "schema.openAPIV3Schema.properties.spec.properties.zone", json!({"type": "string", "default": "z"}));
+    fixture.change_spec(json!({"versions": changed})).await;
+    let spec = json!({"host": "h", "port": "1"});
+    assert_eq!(ok(fixture.apply("v2", "new", spec.clone()).await), ok(fixture.apply("v2", "new", spec).await));
+    fixture.stop().await;
+}
+
+#[tokio::test]
 async fn scaling_takes_the_replicas_from_a_manager_of_another_version() {
     let fixture = Fixture::start().await;
     ok(fixture.apply("v1", "old", json!({"hostPort": "h:1", "size": 1})).await);
