@@ -116,6 +116,9 @@ SPEC_SCHEMAS: list[Json] = [
 POSITIVE = ruled(INT, "self > 0")
 IMMUTABLE = "self == oldSelf"
 MESSAGES = ("'a is %d'.format([self.a])", "self.b", "string(1 / (self.a - self.a))", "' '", r"'a\nb'", "oldSelf.b")
+# This search has a quadratic cost but takes no time. An enum bounds the estimate more tightly than maxLength does.
+SEARCH = "self.contains(self)"
+LONG: Json = STRING | {"enum": ["a" * 9000, "a" * 11_000]}
 # The fields of a Widget's spec: each with its schema, and values. Each value is created, and is updated to each of the others.
 FIELDS: dict[str, tuple[Json, list[Any]]] = {
     "positive": (POSITIVE, [1, 0, -1]),
@@ -146,11 +149,11 @@ FIELDS: dict[str, tuple[Json, list[Any]]] = {
     ),
     "open": (ruled(PAIR | OPEN, "self.a > 0"), [{"a": 0}, {"a": 0, "unknown": 1}]),
     "blocked": (ruled(struct(a=INT | {"minimum": 0}, b=SHORT | {"enum": ["b"]}) | {"required": ["a"]}, "false"), [{"a": -1}, {}, {"a": "a"}, {"a": 1, "b": "c"}]),
-    "calllimit": (ruled(list_of(INT, maxItems=1000), "self.all(a, self.all(b, a == b))", "false"), [[1] * 1000]),
-    "messagelimit": (ruled(list_of(INT, maxItems=1000), {"rule": "self.size() < 1000", "messageExpression": f"{QUADRATIC} ? 'a' : 'b'"}), [[1] * 1000]),
-    "budget": (ruled(list_of(INT, maxItems=350), *[QUADRATIC] * 15), [[1] * 350]),
+    "calllimit": (ruled(LONG, SEARCH, "false"), ["a" * 11_000]),
+    "messagelimit": (ruled(LONG, {"rule": "false", "messageExpression": f"{SEARCH} ? 'a' : 'b'"}), ["a" * 11_000]),
+    "budget": (ruled(LONG, *[SEARCH] * 15), ["a" * 9000]),
 }
-# Updates of these are not compared: they take long, or upstream turns an exceeded limit into a warning.
+# Updates of these are not compared, because upstream ratchets the exceeded limit of a message expression.
 EXPENSIVE = ("calllimit", "messagelimit", "budget")
 ROOT = ruled(
     struct(spec=struct(**{name: schema for name, (schema, _) in FIELDS.items()}), status=struct(ready=POSITIVE)),
