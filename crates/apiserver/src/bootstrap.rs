@@ -12,6 +12,7 @@ mod obsolete;
 pub(crate) use endpoints::withdraw;
 pub(crate) use identity::lease_name;
 
+use crate::aggregator::front_proxy;
 use crate::context::RequestContext;
 use crate::flowcontrol::defaults;
 use crate::handlers::{ResourceHandler, RuntimeConfig, Target};
@@ -207,9 +208,9 @@ async fn remove(bootstrap: &Bootstrap, object: &Object) -> Result<(), Status> {
     }
 }
 
-/// The update function for bootstrap objects. Only ConfigMaps, flow control objects and RBAC objects are ever updated.
+/// The update function for bootstrap objects. Only the aggregator's ConfigMap, flow control objects and RBAC objects are ever updated.
 fn updated(existing: &Value, wanted: &Value) -> Option<Value> {
-    if wanted["kind"] == "ConfigMap" {
+    if wanted["kind"] == "ConfigMap" && wanted["metadata"]["name"] == front_proxy::CONFIG_MAP {
         return fields(&["data"])(existing, wanted);
     }
     if defaults::is_flow_control_object(wanted) {
@@ -239,6 +240,14 @@ mod tests {
             assert_eq!(api.get(&path, "").await.1["spec"]["matchingPrecedence"], precedence, "{path}");
         }
         api.stop().await;
+    }
+
+    #[test]
+    fn a_restart_keeps_the_date_since_which_legacy_tokens_are_tracked() {
+        let config_map = |name: &str, since: &str| json!({"kind": "ConfigMap", "metadata": {"name": name}, "data": {"since": since}});
+        let is_reset = |name: &str| updated(&config_map(name, "2020-01-01"), &config_map(name, "2027-01-01")).is_some();
+        assert!(!is_reset("kube-apiserver-legacy-service-account-token-tracking"));
+        assert!(is_reset(front_proxy::CONFIG_MAP));
     }
 
     #[tokio::test]

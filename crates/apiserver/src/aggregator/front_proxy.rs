@@ -5,6 +5,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tricorn_meta::{Status, UserInfo};
 
+/// The name of [`config_map`].
+pub(crate) const CONFIG_MAP: &str = "extension-apiserver-authentication";
 const PREFIX: &str = "x-remote-";
 /// What is escaped in the key of an extra, to make it part of a header name.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
@@ -37,7 +39,7 @@ pub(crate) fn config_map(client_ca: &str, front_proxy_ca: &str, client_name: &st
     let one = |text: &str| json!([text]).to_string();
     json!({
         "apiVersion": "v1", "kind": "ConfigMap",
-        "metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system"},
+        "metadata": {"name": CONFIG_MAP, "namespace": "kube-system"},
         "data": {
             "client-ca-file": client_ca,
             "requestheader-allowed-names": one(client_name),
