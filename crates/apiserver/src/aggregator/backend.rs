@@ -9,9 +9,10 @@ use crate::http::HandlerResult;
 use axum::body::Body;
 use bytes::Bytes;
 use http::header::{ACCEPT, ETAG, HOST, HeaderValue, IF_NONE_MATCH, LOCATION};
-use http::{Request, Response, StatusCode};
+use http::{Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
+use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,8 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 const OPENAPI_TIMEOUT: Duration = Duration::from_secs(20);
 /// The fields of an APIService's spec that decide how the backend is reached.
 const CONNECTION_FIELDS: [&str; 3] = ["service", "caBundle", "insecureSkipTLSVerify"];
+/// The longest path that authorization reads: `apis/GROUP/VERSION/watch/namespaces/NAMESPACE/RESOURCE/NAME/SUBRESOURCE`.
+const MAX_AUTHORIZED_SEGMENTS: usize = 9;
 
 /// What a backend last said about its group version.
 #[derive(Clone, Default)]
@@ -97,7 +100,7 @@ impl Backend {
     }
 
     async fn proxy(&self, user: &UserInfo, mut request: Request<Body>) -> HandlerResult {
-        let path = request.uri().path_and_query().map_or("/", |path| path.as_str()).to_owned();
+        let path = unambiguous_target(request.uri())?;
         let client = take_upgrade(&mut request);
         let response = self.send(&path, user, request).await.map_err(|err| err.with_message_prefix("error trying to reach service: "))?;
         // The client would follow a redirect with its own credentials (CVE-2022-3172). One to a document's current hash is harmless.
@@ -169,6 +172,22 @@ impl ApiService {
             (true, false) => self.backend.proxy(user, request).await,
         }
     }
+}
+
+/// The path and query for the backend, which must read them as authorization has.
+///
+/// Go decodes a path before it splits it, so to a backend the object `a%2Fexec` is a subresource. It also drops a parameter that contains
+/// `;` or a bad escape, such as the field selector that limits a list to one name.
+fn unambiguous_target(uri: &Uri) -> Result<String, Status> {
+    for (place, segment) in uri.path().trim_start_matches('/').split('/').enumerate() {
+        let segment = percent_decode_str(segment).decode_utf8_lossy();
+        if matches!(&*segment, "." | "..") || (place < MAX_AUTHORIZED_SEGMENTS && segment.contains('/')) {
+            return Err(Status::bad_request(format!("the path segment {segment:?} cannot be passed to an aggregated API server")));
+        }
+    }
+    let Some(query) = uri.query() else { return Ok(uri.path().to_owned()) };
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(form_urlencoded::parse(query.as_bytes())).finish();
+    Ok(format!("{}?{query}", uri.path()))
 }
 
 fn aggregator_user() -> UserInfo {

@@ -168,6 +168,17 @@ async fn the_backend_is_told_the_user_and_sees_no_credentials() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_backend_reads_the_url_as_authorization_has() {
+    let cluster = Cluster::available().await;
+    for path in ["hats/a%2Fconsole", "hats/a/../../caps", "hats/%2e%2e/caps"] {
+        assert_eq!(cluster.code(&format!("{ROOT}/{path}")).await, 400, "{path}");
+    }
+    let seen = cluster.api.get(&format!("{ROOT}/hats?fieldSelector=metadata.name=a,b!=;"), "").await.1;
+    assert_eq!(seen["url"], format!("{ROOT}/hats?fieldSelector=metadata.name%3Da%2Cb%21%3D%3B"));
+    cluster.api.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn watches_and_upgrades_are_streamed() {
     let cluster = Cluster::available().await;
     let mut watch = cluster.api.request(Request::get(format!("{ROOT}/hats?watch=1")), Body::empty()).await.into_body();
