@@ -5,10 +5,11 @@ use crate::blocking;
 use crate::codec::respond;
 use crate::egress::forward::{outgoing, take_upgrade};
 use crate::egress::{ConnectionPool, Egress, ServiceReference, read_response, trusting};
-use crate::http::HandlerResult;
+use crate::http::{HandlerResult, RequestInfo};
 use axum::body::Body;
 use bytes::Bytes;
-use http::header::{ACCEPT, ETAG, HOST, HeaderValue, IF_NONE_MATCH, LOCATION};
+use futures::StreamExt;
+use http::header::{ACCEPT, ETAG, HOST, HeaderValue, IF_NONE_MATCH, LOCATION, UPGRADE};
 use http::{Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
@@ -162,12 +163,18 @@ impl Backend {
 
 impl ApiService {
     /// Forwards a request of `user`, who has been authorized.
-    pub(crate) async fn proxy(&self, user: &UserInfo, is_discovery: bool, request: Request<Body>) -> HandlerResult {
+    pub(crate) async fn proxy(&self, user: &UserInfo, info: &RequestInfo, request: Request<Body>) -> HandlerResult {
         let unavailable = || Ok(respond::text(StatusCode::SERVICE_UNAVAILABLE, "service unavailable\n"));
-        match (self.is_available, is_discovery) {
+        match (self.is_available, !info.is_resource) {
             (false, _) => unavailable(),
             (true, true) => {
                 tokio::time::timeout(DISCOVERY_TIMEOUT, self.backend.proxy(user, request)).await.unwrap_or_else(|_| unavailable())
+            }
+            // Like a local watch, it ends at shutdown, which would otherwise wait for it.
+            (true, false) if info.verb == "watch" && !request.headers().contains_key(UPGRADE) => {
+                let response = self.backend.proxy(user, request).await?;
+                let stop = self.backend.egress.stop.child_token();
+                Ok(response.map(|body| Body::from_stream(body.into_data_stream().take_until(stop.cancelled_owned()))))
             }
             (true, false) => self.backend.proxy(user, request).await,
         }

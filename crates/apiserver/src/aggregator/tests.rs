@@ -197,6 +197,9 @@ async fn watches_and_upgrades_are_streamed() {
     let mut stream = TokioIo::new(within(hyper::upgrade::on(response)).await.unwrap());
     stream.write_u32(7).await.unwrap();
     assert_eq!(within(stream.read_u32()).await.unwrap(), 7);
+
+    cluster.api.server.stop.cancel();
+    assert!(within(watch.frame()).await.is_none(), "a watch ends at shutdown");
     cluster.api.stop().await;
 }
 

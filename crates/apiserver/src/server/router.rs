@@ -22,7 +22,7 @@ pub(super) async fn dispatch(server: &Server, context: &RequestContext, request:
     if !handler.as_ref().is_some_and(|handler| handler.is_builtin()) && (info.is_resource || is_openapi || info.path.starts_with("/apis")) {
         Box::pin(wait_for_routes(server, info, handler.is_some())).await?;
         if let Some(service) = server.aggregator.route(info) {
-            return Box::pin(service.proxy(&context.user, !info.is_resource, request)).await;
+            return Box::pin(service.proxy(&context.user, info, request)).await;
         }
         handler = find();
     }
