@@ -74,7 +74,8 @@ async fn poll(aggregator: &Aggregator, backend: &Backend, is_leader: bool) -> Re
         Ok(()) if backend.refresh_discovery().await.is_ok() => {}
         Ok(()) => verdict = backend.refresh_discovery().await.map_err(|why| ("FailedDiscoveryCheck", why)),
     }
-    if let Some(own) = own.first().filter(|_| is_leader) {
+    // This task may not have been stopped yet after a change of the APIService's Service.
+    if let Some(own) = own.first().filter(|own| is_leader && backend.is_described_by(&own.value()["spec"])) {
         write_condition(aggregator, own, &verdict).await?;
     }
     if verdict.is_ok() {

@@ -222,3 +222,12 @@ async fn a_built_in_group_version_is_not_delegated() {
     assert_eq!(cluster.api.get("/apis/apps/v1/deployments", "").await.1["kind"], "DeploymentList");
     cluster.api.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_api_service_that_becomes_local_is_available() {
+    let cluster = Cluster::without_service().await;
+    cluster.wait_for_reason(OWN, "ServiceNotFound").await;
+    assert_eq!(cluster.api.patch(OWN, &json!({"spec": {"service": null, "caBundle": null}})).await.0, 200);
+    assert_eq!(cluster.wait_for_reason(OWN, "Local").await["status"], "True");
+    cluster.api.stop().await;
+}

@@ -5,7 +5,7 @@ use tricorn_meta::{Timestamp, names};
 
 use crate::validation::{ErrorList, Field, metadata};
 
-/// Marks a new APIService without a Service as available.
+/// Marks an APIService as available if it has no Service: when it is new, or has just lost its Service.
 pub(super) fn mark_local_available(new: &mut Value, now: Timestamp) {
     if let (true, Some(new)) = (new["spec"]["service"].is_null(), new.as_object_mut()) {
         let why = "Local APIServices are always available";

@@ -140,7 +140,9 @@ pub fn set_timestamps(group: &str, kind: &str, new: &mut Value, old: &Value, sub
         ("certificates.k8s.io", "CertificateSigningRequest", "status" | "approval") => certificates::set_condition_times(new, old, now),
         ("", "PersistentVolume", "" | "status") => volume::persistent::set_phase_transition_time(new, old, now),
         ("resource.k8s.io", "ResourceSlice", "") => devices::set_taint_times(new, old, now),
-        ("apiregistration.k8s.io", "APIService", "") if old.is_null() => api_service::mark_local_available(new, now),
+        ("apiregistration.k8s.io", "APIService", "") if old.is_null() || !old["spec"]["service"].is_null() => {
+            api_service::mark_local_available(new, now)
+        }
         _ => {}
     }
 }
