@@ -72,13 +72,14 @@ impl Destination {
             Some(service) => self.egress.backends(service).await.map_err(|err| err.message().to_owned())?,
             None => vec![Upstream::plain(host, url.port_u16().unwrap_or(443))],
         };
+        // The order is random, but the failure must not be: it goes into an APIService's status, and each write starts a new check.
         let mut failure = String::new();
         while let Some(backend) = backends.pop() {
             let connecting = async { super::handshake(self.egress.dial(&backend).await?, host, self.tls.clone()).await };
             match tokio::time::timeout(if backends.is_empty() { CONNECT_TIMEOUT } else { FAILOVER_TIMEOUT }, connecting).await {
                 Ok(Ok(stream)) => return Ok(Box::new(stream)),
-                Ok(Err(error)) => failure = error,
-                Err(_) => failure = format!("dial tcp {}: i/o timeout", backend.authority()),
+                Ok(Err(error)) => failure = failure.max(error),
+                Err(_) => failure = failure.max(format!("dial tcp {}: i/o timeout", backend.authority())),
             }
         }
         Err(failure)

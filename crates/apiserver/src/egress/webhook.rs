@@ -127,6 +127,12 @@ mod tests {
         dead.bind(([127, 0, 0, 1], 0).into()).unwrap();
         api.add_backends("mock", &[dead.local_addr().unwrap().port()]).await;
         assert!(failure("mock", 443).await.ends_with("connect: connection refused"));
+        let also_dead = tokio::net::TcpSocket::new_v4().unwrap();
+        also_dead.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        api.add_backends("mock", &[also_dead.local_addr().unwrap().port()]).await;
+        for _ in 0..10 {
+            assert_eq!(failure("mock", 443).await, failure("mock", 443).await);
+        }
         api.add_backends("mock", &[mock.port()]).await;
         for _ in 0..10 {
             assert_eq!(call(&api, &config("mock", 443), json!(1)).await.unwrap(), "1");
