@@ -7,6 +7,8 @@ use std::io::Read;
 
 /// A larger page is passed on unchanged.
 pub(super) const MAX_PAGE_BYTES: usize = 4 << 20;
+/// So is one that would grow beyond this. Each link grows by the prefix, whose length the client chooses.
+const MAX_REWRITTEN_BYTES: usize = 4 * MAX_PAGE_BYTES;
 /// The attributes that hold a URL.
 const LINK_ATTRIBUTES: [&str; 14] = [
     "action",
@@ -44,18 +46,18 @@ impl Links<'_> {
         Some(if path.starts_with(self.prefix) { path.to_owned() } else { format!("{}{path}", self.prefix) })
     }
 
-    /// Rewrites the links of a page, and returns it uncompressed. `None` if it cannot be decompressed within the limit.
+    /// Rewrites the links of a page, and returns it uncompressed. `None` if it cannot be decompressed and rewritten within the limits.
     pub(super) fn page(&self, body: &[u8], is_gzip: bool) -> Option<Vec<u8>> {
         if !is_gzip {
-            return Some(self.html(body));
+            return self.html(body);
         }
         let mut html = Vec::new();
         MultiGzDecoder::new(body).take(MAX_PAGE_BYTES as u64 + 1).read_to_end(&mut html).ok()?;
-        (html.len() <= MAX_PAGE_BYTES).then(|| self.html(&html))
+        (html.len() <= MAX_PAGE_BYTES).then(|| self.html(&html)).flatten()
     }
 
     /// Changes only the attribute values, and keeps every other byte.
-    fn html(&self, html: &[u8]) -> Vec<u8> {
+    fn html(&self, html: &[u8]) -> Option<Vec<u8>> {
         let mut is_link = false;
         let mut emitter = CallbackEmitter::new(|event: CallbackEvent<'_>, span: Span<usize>| match event {
             CallbackEvent::AttributeName { name } => {
@@ -78,9 +80,12 @@ impl Links<'_> {
                 page.extend_from_slice(url.as_bytes());
                 copied = value.end;
             }
+            if page.len() > MAX_REWRITTEN_BYTES {
+                return None;
+            }
         }
         page.extend_from_slice(&html[copied..]);
-        page
+        Some(page)
     }
 }
 
@@ -104,6 +109,12 @@ mod tests {
         ] {
             assert_eq!(LINKS.url(location).as_deref(), expected, "{location}");
         }
+    }
+
+    #[test]
+    fn a_page_that_would_grow_too_much_is_not_rewritten() {
+        let prefix = "/p".repeat(1 << 15);
+        assert!(Links { prefix: &prefix, authority: "a" }.page("<a href=\"/\">".repeat(1000).as_bytes(), false).is_none());
     }
 
     #[test]
