@@ -51,7 +51,8 @@ pub(crate) struct Client(kube::Client);
 impl Client {
     /// A client with the URL and credentials of a kubeconfig's current context.
     pub(crate) async fn from_kubeconfig(path: &Path) -> Result<Self, String> {
-        let kubeconfig = Kubeconfig::read_from(path).map_err(|error| error.to_string())?;
+        // After its first line, a syntax error quotes the file, which has credentials.
+        let kubeconfig = Kubeconfig::read_from(path).map_err(|error| error.to_string().lines().next().unwrap_or_default().to_owned())?;
         let names_proxy = kubeconfig.clusters.iter().flat_map(|named| &named.cluster).any(|cluster| cluster.proxy_url.is_some());
         let config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await;
         let mut config = config.map_err(|error| error.to_string())?;

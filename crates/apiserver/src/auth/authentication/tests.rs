@@ -111,6 +111,14 @@ async fn the_webhook_authenticates_other_tokens_and_its_answers_are_cached() {
 }
 
 #[tokio::test]
+async fn a_syntax_error_does_not_quote_the_webhooks_kubeconfig() {
+    let config = file("users: [{name: server, user: {token: swordfish}]\n");
+    let options = AuthenticationOptions { webhook_config_file: Some(config.path().into()), ..AuthenticationOptions::default() };
+    let error = Authentication::load(&options, API).await.err().unwrap();
+    assert!(error.contains("line 1") && !error.contains("swordfish"), "{error}");
+}
+
+#[tokio::test]
 async fn oidc_flags_have_upstreams_defaults() {
     let provider = MockProvider::start().await;
     let (ca, url, text) = (file(&provider.server.ca_pem()), provider.server.url(), |text: &str| Some(text.to_owned()));
