@@ -15,7 +15,7 @@ pub(crate) mod service_account;
 mod testing;
 
 pub(crate) use authentication::Authenticator;
-pub use authentication::{Authentication, AuthenticationOptions, CSR_NODE_EXTRA, OidcOptions, TokenAuthenticator};
+pub use authentication::{Authentication, AuthenticationOptions, OidcOptions, TokenAuthenticator, UNJOINED_EXTRA};
 pub(crate) use authorization::Authorization;
 pub use authorization::{AuthorizationOptions, Authorizers};
 

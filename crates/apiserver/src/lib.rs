@@ -50,7 +50,7 @@ mod testing;
 mod version;
 
 pub use audit::{Audit, AuditLog, AuditMode, AuditWebhook, RotatedFile, Rotation};
-pub use auth::{Authentication, AuthenticationOptions, AuthorizationOptions, Authorizers, CSR_NODE_EXTRA, OidcOptions, TokenAuthenticator};
+pub use auth::{Authentication, AuthenticationOptions, AuthorizationOptions, Authorizers, OidcOptions, TokenAuthenticator, UNJOINED_EXTRA};
 pub use codec::decode::read_object;
 pub use filters::cors::AllowedOrigin;
 pub use handlers::RuntimeConfig;

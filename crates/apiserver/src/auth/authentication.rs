@@ -20,8 +20,10 @@ use tricorn_pki::JoinToken;
 
 const AUTHENTICATED: &str = "system:authenticated";
 const BAD_TOKEN: &str = "invalid bearer token";
-/// A key in the `extra` of a node whose certificate is from a CertificateSigningRequest, and not from joining with a join token.
-pub const CSR_NODE_EXTRA: &str = "tricorn.dev/certificate-from-csr";
+const NODES: &str = "system:nodes";
+/// A key in the `extra` of a node whose credential is not from joining with a join token, but from a CertificateSigningRequest, a JWT
+/// issuer or the token webhook.
+pub const UNJOINED_EXTRA: &str = "tricorn.dev/unjoined-node";
 /// A joining node fetches the cluster's CA certificate here before it trusts the server with its token, so this needs no credentials.
 const JOIN_AUTHORITY_PATH: &str = "/tricorn/v1/authority";
 /// The groups of join tokens, which can obtain the cluster's keys. Rules written for kube-apiserver guard only `system:`.
@@ -65,8 +67,8 @@ pub(crate) fn certificate_user(der: &[u8]) -> Result<ClientCertificate, Status> 
     // Lets the audit log tell a user's certificates apart.
     let id = format!("X509SHA256={}", tricorn_pki::sha256_hex(der));
     user.extra.insert("authentication.kubernetes.io/credential-id".to_owned(), vec![id]);
-    if user.in_group("system:nodes") && tricorn_pki::was_requested(der) {
-        user.extra.insert(CSR_NODE_EXTRA.to_owned(), vec!["true".to_owned()]);
+    if user.in_group(NODES) && tricorn_pki::was_requested(der) {
+        user.extra.insert(UNJOINED_EXTRA.to_owned(), vec!["true".to_owned()]);
     }
     Ok(ClientCertificate { user: Arc::new(user), until })
 }
@@ -166,6 +168,9 @@ fn external_user(mut user: UserInfo) -> Result<UserInfo, String> {
     let reserved_group = user.groups.iter().map(String::as_str).find(|group| group.starts_with(RESERVED_GROUP_PREFIX));
     if let Some(reserved) = reserved_group.or(user.extra.contains_key(IN_PROCESS_EXTRA).then_some(IN_PROCESS_EXTRA)) {
         return Err(format!("{reserved} is reserved for Tricorn's own use"));
+    }
+    if user.in_group(NODES) {
+        user.extra.insert(UNJOINED_EXTRA.to_owned(), vec!["true".to_owned()]);
     }
     if user.name != "system:anonymous" && !user.in_group(AUTHENTICATED) && !user.in_group("system:unauthenticated") {
         user.groups.push(AUTHENTICATED.to_owned());

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use axum::extract::State;
 use axum::{Extension, Json};
 use http::StatusCode;
-use tricorn_apiserver::CSR_NODE_EXTRA;
+use tricorn_apiserver::UNJOINED_EXTRA;
 use tricorn_meta::UserInfo;
 use tricorn_meta::names::dns1123_subdomain;
 use tricorn_pki::{Profile, public_key_hash};
@@ -76,7 +76,7 @@ pub(super) async fn join_agent(
     // A node may renew its certificates without a token, for its own name only. One that never had a token may not: it would get a serving
     // certificate that nobody has approved.
     let node = format!("system:node:{}", request.name);
-    let has_node_certificate = user.name == node && user.in_group(NODES) && !user.extra.contains_key(CSR_NODE_EXTRA);
+    let has_node_certificate = user.name == node && user.in_group(NODES) && !user.extra.contains_key(UNJOINED_EXTRA);
     if !has_node_certificate {
         authorize(&user, &[AGENT_JOINERS, SERVER_JOINERS], "join as a worker")?;
     }

@@ -118,6 +118,12 @@ async fn a_syntax_error_does_not_quote_the_webhooks_kubeconfig() {
     assert!(error.contains("line 1") && !error.contains("swordfish"), "{error}");
 }
 
+#[test]
+fn an_external_node_is_marked_so_that_it_gets_no_certificates_without_a_join_token() {
+    let is_marked = |group: &str| external_user(UserInfo::new("system:node:w1", [group])).unwrap().extra.contains_key(UNJOINED_EXTRA);
+    assert_eq!((is_marked(NODES), is_marked("others")), (true, false));
+}
+
 #[tokio::test]
 async fn oidc_flags_have_upstreams_defaults() {
     let provider = MockProvider::start().await;
