@@ -9,6 +9,8 @@ use tricorn_cel::{Type, Value};
 use tricorn_meta::{FieldError, FieldPath, UserInfo, names};
 
 const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
+/// A value that is found under two names is copied, so each such level doubles a token's size. Deeper ones have only the escaped name.
+const MAX_NESTED_COPIES: usize = 4;
 const BOTH_SET: &str = "claim and expression can't both be set";
 const NEITHER_SET: &str = "claim or expression is required";
 const EMAIL_UNVERIFIED: &str = "claims.email_verified must be used in claimMappings.username.expression or \
@@ -237,18 +239,46 @@ fn string_list(value: &Value<'_>) -> Result<Vec<String>, String> {
 
 /// `input` as upstream shows it to an expression: every number is a double, and a key such as `a.b` is also found as `a__dot__b`.
 fn view(expression: &Expression, input: &Json) -> Json {
+    view_of(&expression.source, input, MAX_NESTED_COPIES)
+}
+
+fn view_of(source: &str, input: &Json, copies: usize) -> Json {
     match input {
         Json::Number(number) => json!(number.as_f64()),
-        Json::Array(items) => items.iter().map(|item| view(expression, item)).collect(),
+        Json::Array(items) => items.iter().map(|item| view_of(source, item, copies)).collect(),
         Json::Object(fields) => {
             let mut all = Map::new();
             for (key, value) in fields {
-                let escaped = tricorn_cel::escape(key).filter(|escaped| escaped != key && expression.source.contains(&**escaped));
-                all.insert(key.clone(), view(expression, value));
-                all.extend(escaped.map(|escaped| (escaped.into_owned(), view(expression, value))));
+                let escaped = tricorn_cel::escape(key).filter(|escaped| escaped != key && source.contains(&**escaped));
+                // A key that is itself `a__dot__b` must not pass for `a.b`.
+                let is_lookalike = source.contains(key.as_str()) && tricorn_cel::unescape(key).is_some_and(|plain| *plain != **key);
+                let left = if escaped.is_some() { copies.saturating_sub(1) } else { copies };
+                if !is_lookalike && (escaped.is_none() || copies > 0) {
+                    all.insert(key.clone(), view_of(source, value, left));
+                }
+                all.extend(escaped.map(|escaped| (escaped.into_owned(), view_of(source, value, left))));
             }
             all.into()
         }
         other => other.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claim_cannot_pass_for_an_escaped_one() {
+        let seen = |claims: Json| view_of("claims.a__dot__b", &claims, MAX_NESTED_COPIES);
+        assert_eq!(seen(json!({"a.b": "real", "a__dot__b": "forged"}))["a__dot__b"], "real");
+        assert_eq!(seen(json!({"a__dot__b": "forged"})), json!({}));
+    }
+
+    #[test]
+    fn nested_escaped_claims_are_copied_a_bounded_number_of_times() {
+        let claims = (0..16).fold(json!("leaf"), |inner, _| json!({"a.b": inner}));
+        let seen = view_of("claims.a__dot__b", &claims, MAX_NESTED_COPIES).to_string();
+        assert_eq!(seen.matches("leaf").count(), 1_usize << MAX_NESTED_COPIES);
     }
 }
