@@ -45,8 +45,10 @@ where
         tokio::pin!(work);
         let this_term = Leadership { is_leader: true, term };
         let ended_by_itself = tokio::select! {
-            _ = &mut work => true,
+            // Shutdown also ends the work, which is then not unexpected.
+            biased;
             () = shutdown.cancelled() => false,
+            _ = &mut work => true,
             _ = leadership.wait_for(|now| *now != this_term) => false,
         };
         token.cancel();
