@@ -19,11 +19,11 @@ pub(super) fn validate(kind: &str, object: &Field<'_>, errors: &mut ErrorList) {
         "MutatingAdmissionPolicy" => {
             let compiler = validate_policy(&spec, errors);
             validate_no_delete_operation(&spec.get("matchConstraints"), errors);
-            spec.get("reinvocationPolicy").check_one_of_if_set(&["IfNeeded", "Never"], errors);
             if spec.get("mutations").is_empty() {
                 spec.get("mutations").required("mutations must contain at least one item", errors);
             }
             spec.get("mutations").items().for_each(|m| validate_mutation(&m, &compiler, errors));
+            spec.get("reinvocationPolicy").require_one_of(&["IfNeeded", "Never"], errors);
         }
         "ValidatingAdmissionPolicyBinding" => {
             validate_binding(&spec, errors);

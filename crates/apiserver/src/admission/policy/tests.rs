@@ -327,6 +327,6 @@ async fn mutations_cannot_grow_an_object_without_bound() {
     let api = TestApi::start().await;
     let fourfold = patches("[JSONPatch{op: 'add', path: '/data/a', value: object.data.a + object.data.a + object.data.a + object.data.a}]");
     install(&api, "p", &json!({"mutations": vec![fourfold; 12]}), &json!({})).await;
-    assert_eq!(attempt(&api, "p").await.code, 403);
+    assert!(attempt(&api, "p").await.denial().ends_with("more than the limit of 4194304"));
     api.stop().await;
 }

@@ -300,6 +300,14 @@ fn policies() {
             spec(json!({"validations": [{"expression": "true", "message": "a\nb"}]})),
             "spec.validations[0].message: Invalid value: \"a\\nb\": must not contain line breaks",
         ),
+        (
+            spec(json!({"validations": [{"expression": "params.a == 1"}]})),
+            "spec.validations[0].expression: Invalid value: \"params.a == 1\": compilation failed: ERROR: <input>:1:1: undeclared",
+        ),
+        (
+            spec(json!({"variables": [{"name": "a", "expression": "1"}], "validations": [{"expression": "variables.a"}]})),
+            "spec.validations[0].expression: Invalid value: \"variables.a\": must evaluate to bool but got int",
+        ),
         (spec(json!({"matchConstraints": null})), "spec.matchConstraints: Required value"),
         (
             spec(json!({"paramKind": {"apiVersion": "a/b/c", "kind": "K"}})),
@@ -338,12 +346,18 @@ fn policies() {
         ),
     ]);
     let patch = json!({"patchType": "JSONPatch", "jsonPatch": {"expression": "[JSONPatch{op: 'remove', path: '/a'}]"}});
-    let changing = of("MutatingAdmissionPolicy", spec(json!({"matchConstraints": matching, "mutations": [patch]})));
+    let changing =
+        of("MutatingAdmissionPolicy", spec(json!({"matchConstraints": matching, "mutations": [patch], "reinvocationPolicy": "Never"})));
     let mutation = |m: Value| spec(json!({"mutations": [merged(patch.clone(), &m)]}));
     let deleting = json!([{"operations": ["CREATE", "DELETE"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]}]);
     changing.accepts(&[json!({})]);
     changing.rejects(&[
         (spec(json!({"mutations": []})), "spec.mutations: Required value: mutations must contain at least one item"),
+        (spec(json!({"reinvocationPolicy": null})), "spec.reinvocationPolicy: Required value"),
+        (
+            mutation(json!({"jsonPatch": {"expression": "[]"}})),
+            "spec.mutations[0].jsonPatch.expression: Invalid value: \"[]\": must evaluate to",
+        ),
         (mutation(json!({"patchType": null})), "spec.mutations[0].patchType: Required value"),
         (mutation(json!({"jsonPatch": null})), "spec.mutations[0].jsonPatch: Required value: must be specified when patchType is JSON"),
         (mutation(json!({"jsonPatch": {"expression": " "}})), "spec.mutations[0].jsonPatch.expression: Required value"),
