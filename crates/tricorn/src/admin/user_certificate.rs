@@ -8,7 +8,7 @@ use k8s_openapi::api::certificates::v1::{CertificateSigningRequest as Csr, Certi
 use kube::ResourceExt;
 use serde_json::json;
 use tokio::time::timeout;
-use tricorn_client::{Deletion, Objects};
+use tricorn_client::{Deletion, Objects, RequestError};
 use tricorn_pki::{AlternativeNames, Identity, Subject, new_request};
 
 use super::AdminClient;
@@ -33,7 +33,8 @@ impl AdminClient {
         };
         let objects = Objects::new(self.client.clone(), "tricorn");
         let created = timeout(REQUEST_TIMEOUT, objects.create(&csr)).await;
-        let csr = created.map_err(|_| anyhow!("no response from the API server within {} s", REQUEST_TIMEOUT.as_secs()))??;
+        let csr =
+            created.map_err(|_| anyhow!("no response from the API server within {} s", REQUEST_TIMEOUT.as_secs()))?.map_err(flatten)?;
         let name = csr.name_any();
         let signed = timeout(SIGNING_TIMEOUT, approve_and_wait(&objects, csr)).await;
         // If this fails, the cluster deletes the request within a day.
@@ -48,13 +49,21 @@ impl AdminClient {
     }
 }
 
+/// Drops the error's sources, which mostly repeat its text, but keeps the cause of a failed connection.
+fn flatten(error: RequestError) -> anyhow::Error {
+    let (message, error) = (error.message(), anyhow::Error::from(error));
+    let cause = error.root_cause().to_string();
+    if cause.contains(&message) || message.contains(&cause) { anyhow!("{error}") } else { anyhow!("{error}: {cause}") }
+}
+
 async fn approve_and_wait(objects: &Objects, mut csr: Csr) -> Result<String> {
     let approval =
         json!({"type": "Approved", "status": "True", "reason": "TricornKubeconfig", "message": "Approved by tricorn kubeconfig."});
     csr.status.get_or_insert_default().conditions.get_or_insert_default().push(serde_json::from_value(approval)?);
-    objects.update_subresource("approval", &csr).await?;
+    objects.update_subresource("approval", &csr).await.map_err(flatten)?;
     loop {
-        let current = objects.get::<Csr>(None, &csr.name_any()).await?.context("the request was deleted before it was signed")?;
+        let current =
+            objects.get::<Csr>(None, &csr.name_any()).await.map_err(flatten)?.context("the request was deleted before it was signed")?;
         let status = current.status.unwrap_or_default();
         if let Some(failure) = status.conditions.into_iter().flatten().find(|condition| condition.type_ == "Failed") {
             bail!("the signer refused the request: {}", failure.message.unwrap_or_default());
