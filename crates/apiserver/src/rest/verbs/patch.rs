@@ -186,10 +186,12 @@ async fn serve_apply(
         Ok(Some(handler.served_to_internal(new)))
     };
     let write = Write { managed_fields: ManagedFields::Recorded, ..Write::new(context, target, parameters) };
+    // A webhook's denial may have the reason NotFound too.
+    let is_missing = |err: &Status| *err == Status::not_found(&handler.stored.group, &handler.stored.plural, target.name);
     // Two attempts, since another client may create the object between the 404 and our create.
     for _ in 0..2 {
         match pipeline.update_object(write, make).await {
-            Err(err) if err.is_not_found() && target.subresource.is_empty() => {}
+            Err(err) if is_missing(&err) && target.subresource.is_empty() => {}
             updated => return respond_with(context, handler, StatusCode::OK, updated?).await,
         }
         let uid = object_meta::text(applied, "uid");
@@ -216,4 +218,40 @@ async fn serve_apply(
         target.name,
         "the object is being created and deleted concurrently; please try again",
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::APPLY_PATCH;
+    use crate::testing::{MockWebhook, TestApi};
+    use axum::body::Body;
+    use http::{Method, Response};
+    use serde_json::{Value, json};
+
+    #[tokio::test]
+    async fn a_denial_with_404_does_not_turn_an_apply_into_a_create() {
+        let api = TestApi::start().await;
+        let webhook = MockWebhook::start(|review: Value| async move {
+            let status = json!({"code": 404, "reason": "NotFound", "message": "no such team"});
+            let response = json!({"uid": review["request"]["uid"], "allowed": false, "status": status});
+            let answer = json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response});
+            Response::new(Body::from(answer.to_string()))
+        })
+        .await;
+        let rule = json!({"operations": ["UPDATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
+        let teams = json!({
+            "name": "teams.example.org", "clientConfig": webhook.client_config(), "rules": [rule],
+            "admissionReviewVersions": ["v1"], "sideEffects": "None",
+        });
+        let configuration = json!({"metadata": {"name": "a"}, "webhooks": [teams]});
+        api.create("/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations", &configuration).await;
+
+        let path = "/api/v1/namespaces/default/configmaps/a?fieldManager=test";
+        let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}});
+        assert_eq!(api.send_json(Method::PATCH, path, "", Some((APPLY_PATCH, &map))).await.0, 201);
+        let (code, denial) = api.send_json(Method::PATCH, path, "", Some((APPLY_PATCH, &map))).await;
+        assert_eq!(code, 404, "{denial}");
+        assert_eq!(denial["message"], "admission webhook \"teams.example.org\" denied the request: no such team");
+        api.stop().await;
+    }
 }
