@@ -68,7 +68,7 @@ pub(crate) fn delete_object<'a>(
             if !parameters.is_admitted {
                 admit(pipeline, context, target, &old, parameters).await?;
             }
-            let step = match plan(handler, &handler.with_current_schema(old.value()), parameters) {
+            let step = match plan(handler, old.value(), parameters) {
                 UpdateAction::Delete => pipeline.allocator.delete_step(target, &old).await?,
                 // A full store rejects the write that marks the pod, and may stay full for as long as such pods exist.
                 UpdateAction::Put(marked)
@@ -76,6 +76,7 @@ pub(crate) fn delete_object<'a>(
                 {
                     UpdateAction::Delete
                 }
+                UpdateAction::Put(marked) if !handler.is_builtin() => UpdateAction::Put(handler.with_current_schema(&marked).into_owned()),
                 step => step,
             };
             *last.lock() = Some(old);
