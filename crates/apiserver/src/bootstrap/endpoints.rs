@@ -26,27 +26,40 @@ fn announcements() -> StoredResource {
 
 /// Announces this server and reconciles the endpoints until shutdown.
 pub(super) async fn run(bootstrap: Arc<Bootstrap>) {
+    // Separate loops, so that a slow admission webhook for the endpoints cannot make the announcement expire.
+    tokio::join!(announce(&bootstrap), reconcile(&bootstrap));
+}
+
+async fn announce(bootstrap: &Bootstrap) {
     let stored = announcements();
-    let cache = bootstrap.storage.registry.cache(&stored);
+    let mut ticks = tokio::time::interval(ANNOUNCE_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while bootstrap.stop.run_until_cancelled(ticks.tick()).await.is_some() {
+        if let Err(error) = announce_self(bootstrap, &stored).await {
+            tracing::debug!(%error, "failed to renew this server's endpoint announcement");
+        }
+    }
+}
+
+async fn reconcile(bootstrap: &Bootstrap) {
+    let cache = bootstrap.storage.registry.cache(&announcements());
     let mut changes = cache.subscribe();
     let mut ticks = tokio::time::interval(ANNOUNCE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        let announce = tokio::select! {
-            _ = ticks.tick() => true,
-            changed = changes.changed() => match changed {
-                Ok(()) => false,
-                Err(_) => return,
-            },
+        tokio::select! {
+            _ = ticks.tick() => {}
+            changed = changes.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+            }
             () = bootstrap.stop.cancelled() => return,
-        };
-        if announce && let Err(error) = announce_self(&bootstrap, &stored).await {
-            tracing::debug!(%error, "failed to renew this server's endpoint announcement");
         }
         // Mark before reading the cache, so that a change during this pass triggers another.
         changes.mark_unchanged();
         if cache.is_ready()
-            && let Err(error) = write_endpoints(&bootstrap, &cache.all()).await
+            && let Err(error) = write_endpoints(bootstrap, &cache.all()).await
         {
             tracing::debug!(%error, "failed to update the endpoints of the kubernetes Service");
         }
