@@ -43,6 +43,10 @@ impl ResourceHandler {
     /// With a webhook, it replaces them with their served form. Other conversions cannot fail or wait, and are left to the encoders.
     pub(crate) async fn convert_stored(&self, objects: &mut [Arc<Object>]) -> Result<(), Status> {
         let Some((kind, webhook)) = self.webhook() else { return Ok(()) };
+        blocking::run_if_large(objects.iter().map(|object| object.body().len()).sum(), || {
+            objects.iter_mut().try_for_each(|object| restore_version(kind, object))
+        })
+        .map_err(Status::internal)?;
         let has_other_versions = objects.iter().any(|object| !self.is_version(object.api_version()));
         let outdated: Vec<_> =
             objects.iter_mut().filter(|object| self.is_version(object.api_version()) && !kind.is_current(object)).collect();
@@ -168,4 +172,14 @@ impl ResourceHandler {
         conversion::convert(&mut value, group, version);
         Cow::Owned(value)
     }
+}
+
+/// Gives an object that was stored unconverted its true `apiVersion`. Its next update stores it converted.
+fn restore_version(kind: &CustomKind, object: &mut Arc<Object>) -> Result<(), serde_json::Error> {
+    if let Some(version) = kind.unconverted_version(object) {
+        let mut value = Arc::unwrap_or_clone(object.parse_uncached());
+        value["apiVersion"] = version.into();
+        *object = Arc::new(object.with_content(&value)?);
+    }
+    Ok(())
 }

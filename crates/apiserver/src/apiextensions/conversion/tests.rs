@@ -268,3 +268,23 @@ async fn a_crd_is_deleted_without_its_webhook() {
     assert!(fixture.calls().is_empty());
     fixture.stop().await;
 }
+
+/// 0.1.0 stored what was written in `v2` unconverted, as `v1`.
+#[tokio::test]
+async fn an_object_that_was_stored_unconverted_keeps_its_fields() {
+    let fixture = Fixture::start().await;
+    let spec = json!({"host": "a", "port": "1"});
+    let owner = json!({"manager": "m", "operation": "Update", "apiVersion": "sea.example/v2", "fieldsType": "FieldsV1", "fieldsV1": {"f:spec": {}}});
+    let metadata = json!({"name": "old", "namespace": "default", "uid": "1", "generation": 1, "managedFields": [owner]});
+    let old = json!({"apiVersion": "sea.example/v1", "kind": "Port", "metadata": metadata, "spec": spec});
+    let resource = StoredResource::custom("sea.example", "ports", true);
+    fixture.api.server.storage.registry.create(&resource, "default", "old", old, Default::default()).await.unwrap();
+    // A change of the CRD makes the object one that may need pruning.
+    fixture.change_spec(json!({"names": {"shortNames": ["p"]}})).await;
+
+    assert_eq!(fixture.get(&format!("{V2}/old")).await["spec"], spec);
+    assert_eq!(fixture.get(V1).await["items"][0]["spec"], json!({"hostPort": "a:1"}));
+    ok(fixture.api.patch(&format!("{V1}/old"), &json!({"metadata": {"labels": {"a": "b"}}})).await);
+    assert_eq!(fixture.stored("old").await["spec"], json!({"hostPort": "a:1"}));
+    fixture.api.stop().await;
+}

@@ -6,7 +6,7 @@ use crate::handlers::{HandlerTable, ResourceHandler, ScalePaths, preference};
 use crate::object_meta;
 use serde_json::Value;
 use std::sync::Arc;
-use tricorn_meta::json::format_like_go;
+use tricorn_meta::json::{format_like_go, list};
 use tricorn_meta::{FieldError, GroupVersionKind, Timestamp, gvk};
 use tricorn_registry::Object;
 use tricorn_schema::openapi::CustomResourceVersion;
@@ -28,6 +28,8 @@ pub(crate) struct CustomKind {
     pub webhook: Option<Arc<dyn ConversionWebhook>>,
     /// The CRD's revision. Objects written after it were validated against this schema.
     pub since: i64,
+    /// Under which an object caches [`Self::unconverted_version`], for this generation of the CRD.
+    unconverted_key: String,
     pub retirement: RetirementSignal,
     pub list_kind: String,
     pub scale: Option<ScalePaths>,
@@ -126,13 +128,21 @@ impl CustomKind {
 
     /// Whether a stored object of this version has fields that the current schema would prune.
     fn has_unknown(&self, object: &Object) -> bool {
-        let schema = self.schema.written();
-        let keeps = schema.is_null() || schema["x-kubernetes-preserve-unknown-fields"] == true;
-        let is_known = |(name, field): (&String, &Value)| {
-            let own = matches!(name.as_str(), "apiVersion" | "kind" | "metadata");
-            own || schema["properties"].get(name).map_or(keeps, |property| custom::is_pruned(property, field))
+        object.revision() <= self.since && !self.schema.knows_all_fields(object.value())
+    }
+
+    /// The true `apiVersion` of an object that 0.1.0 stored. It called no webhook, and gave every object the storage version's name.
+    ///
+    /// Such an object has fields that this version lacks, and fits a version that one of its field managers wrote.
+    pub(crate) fn unconverted_version<'o>(&self, object: &'o Object) -> Option<&'o str> {
+        let find = || {
+            let (value, labelled) = (object.parse_uncached(), self.schema_of(object.api_version()));
+            let fits = |version: &&str| self.schema_of(version).is_some_and(|schema| schema.knows_all_fields(&value));
+            let written = list(&value, "metadata.managedFields").iter().rev().map(object_meta::api_version);
+            let is_misfit = labelled.is_some_and(|schema| !schema.knows_all_fields(&value));
+            written.filter(|_| is_misfit).find(fits).unwrap_or_default().to_owned()
         };
-        object.revision() <= self.since && !object.value().as_object().into_iter().flatten().all(is_known)
+        Some(object.field(&self.unconverted_key, find)).filter(|version| !version.is_empty())
     }
 
     pub(crate) fn default(&self, value: &mut Value) {
@@ -337,6 +347,7 @@ fn custom_kind(
         schemas: schemas.clone(),
         webhook,
         since: object_meta::text(crd, "resourceVersion").parse().unwrap_or(0),
+        unconverted_key: format!("unconverted@{}", crd["metadata"]["generation"]),
         retirement: retirement.clone(),
         list_kind: names(crd)["listKind"].as_str().map_or_else(|| format!("{}List", resource.kind), str::to_owned),
         scale,

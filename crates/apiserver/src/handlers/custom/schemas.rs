@@ -65,6 +65,16 @@ impl Schema {
         gvk::split_api_version(api_version).1 == self.resource.version
     }
 
+    /// Whether pruning would leave an object as it is.
+    pub fn knows_all_fields(&self, object: &Value) -> bool {
+        let schema = self.written();
+        let keeps = schema.is_null() || schema["x-kubernetes-preserve-unknown-fields"] == true;
+        object.as_object().into_iter().flatten().all(|(name, field)| {
+            let own = matches!(name.as_str(), "apiVersion" | "kind" | "metadata");
+            own || schema["properties"].get(name).map_or(keeps, |property| custom::is_pruned(property, field))
+        })
+    }
+
     pub fn has_defaults(&self) -> bool {
         *self.has_defaults.get_or_init(|| custom::has_defaults(self.written()))
     }
