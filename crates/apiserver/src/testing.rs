@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio_util::task::AbortOnDropHandle;
 use tricorn_meta::UserInfo;
 use tricorn_pki::ServiceAccountKey;
 use tricorn_registry::{Encryption, Registry, Store};
@@ -129,6 +130,17 @@ impl TestApi {
         let (code, response) = self.post(path, object).await;
         assert_eq!(code, 201, "{response}");
         response
+    }
+
+    /// Starts the CRD controller, creates a CRD and waits until it is served. Dropping the result stops the controller.
+    pub(crate) async fn serve_crd(&self, crd: &Value) -> AbortOnDropHandle<()> {
+        let custom_resources = &self.server.custom_resources;
+        custom_resources.revision.send_replace(0);
+        let controller = AbortOnDropHandle::new(tokio::spawn(crate::apiextensions::controller::run(custom_resources.clone())));
+        let crd = self.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd).await;
+        let revision: i64 = crate::object_meta::text(&crd, "resourceVersion").parse().unwrap();
+        within(custom_resources.revision.subscribe().wait_for(|at| *at >= revision)).await.unwrap();
+        controller
     }
 
     /// Creates a pod in the namespace `default` and gives it this status.

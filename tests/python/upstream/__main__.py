@@ -29,6 +29,7 @@ import sockets
 import stories
 import trust
 import verbs
+import webhooks
 from differences import differences
 from server import Server
 
@@ -53,7 +54,7 @@ def compared(name, ask):
 
 
 counts, met = collections.Counter(), set()
-areas = (itself, discovery, chain, verbs, definitions, crd_rules, conversion, stories, courses, admission, policies, trust, running, sockets, habits, published, fields, chance)
+areas = (itself, discovery, chain, verbs, definitions, crd_rules, conversion, stories, courses, admission, policies, trust, running, sockets, habits, published, fields, chance, webhooks)
 chosen = os.environ.get("AREAS", "").split()
 for area in (area for area in areas if area.__name__ in chosen or not chosen):
     for name, ask in area.questions(servers):

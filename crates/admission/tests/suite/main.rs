@@ -3,4 +3,5 @@
 
 mod chain;
 mod fake_cluster;
+mod optional_plugins;
 mod robustness;

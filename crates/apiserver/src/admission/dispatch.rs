@@ -188,16 +188,17 @@ impl<'a, 'r> Dispatch<'a, 'r> {
     /// Converts a patched object back to the version that the request held it in. Only now is a custom object pruned, so that webhooks
     /// can pass unknown fields to later ones, as upstream.
     pub(super) async fn write_back(&mut self) -> Result<(), Status> {
-        let Some(internal) = self.internal_version.take().filter(|_| self.has_own_kind()) else { return Ok(()) };
-        let Some(mut object) = self.request.object.take() else { return Ok(()) };
-        if object_meta::api_version(&object) != internal {
-            object = self.handler.convert(object, &internal).await?;
-            self.handler.default(&mut object);
+        let has_own_kind = self.has_own_kind();
+        let (Some(internal), Some(object), true) = (&self.internal_version, &mut self.request.object, has_own_kind) else { return Ok(()) };
+        if object_meta::api_version(object) != internal {
+            // A policy may ignore a failure here, so the request keeps its object until the conversion has succeeded.
+            *object = self.handler.convert(object.clone(), internal).await?;
+            self.handler.default(object);
         }
         if !self.handler.is_builtin() {
-            self.handler.prune(&mut object);
+            self.handler.prune(object);
         }
-        self.request.object = Some(object);
+        self.internal_version = None;
         self.converted.clear();
         Ok(())
     }

@@ -30,7 +30,10 @@ pub(super) fn root_cause(error: &(dyn Error + 'static)) -> String {
 
 fn certificate(error: &CertificateError) -> String {
     match error {
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => "certificate signed by unknown authority".to_owned(),
+        // An anchor that may not sign has no key, so a certificate that names it as its issuer fails with `BadEncoding`.
+        CertificateError::UnknownIssuer | CertificateError::BadSignature | CertificateError::BadEncoding => {
+            "certificate signed by unknown authority".to_owned()
+        }
         CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. } | CertificateError::Expired => {
             "certificate has expired or is not yet valid".to_owned()
         }

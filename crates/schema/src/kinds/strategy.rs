@@ -67,6 +67,7 @@ pub fn translate_input(group: &str, kind: &str, object: &mut Value, subresource:
         ("", "Node", "") => node::prepare(object),
         ("", "Pod", "status") => pod::sync_addresses(object),
         ("", "Service", "status") => service::prepare_status(object),
+        ("apiextensions.k8s.io", _, "status") if list(object, "status.storedVersions").is_empty() => crd::prepare(object),
         // The creator owns the template generation annotation, and later writers do not.
         ("apps", "DaemonSet", "") if is_new => workload::update_template_generation(object, None),
         _ => {}

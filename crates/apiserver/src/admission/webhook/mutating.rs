@@ -103,7 +103,7 @@ fn operations(patch: &[u8]) -> Result<Vec<Value>, String> {
         1..=MAX_PATCH_BYTES => {}
         _ => return Err(format!("the patch is larger than {MAX_PATCH_BYTES} bytes")),
     }
-    match decode::from_json(patch).map_err(|error| super::review::syntax_error(patch, &error))?.value {
+    match decode::from_json(patch).map_err(|error| syntax_error(patch, &error))?.value {
         // Go serializes an empty patch as null.
         Value::Null => Ok(Vec::new()),
         Value::Array(operations) if operations.len() > MAX_JSON_PATCH_OPERATIONS => {
@@ -111,5 +111,14 @@ fn operations(patch: &[u8]) -> Result<Vec<Value>, String> {
         }
         Value::Array(operations) if operations.iter().all(Value::is_object) => Ok(operations),
         _ => Err("a JSON patch must be an array of operations".to_owned()),
+    }
+}
+
+/// Go's words for text that does not even begin like JSON. Otherwise `error`.
+fn syntax_error(text: &[u8], error: &Status) -> String {
+    match text.trim_ascii_start().first().copied() {
+        None => "unexpected end of JSON input".to_owned(),
+        Some(first) if first.is_ascii_digit() || b"{[\"-tfn".contains(&first) => error.to_string(),
+        Some(first) => format!("invalid character '{}' looking for beginning of value", first.escape_ascii()),
     }
 }

@@ -10,6 +10,9 @@ use std::fmt::Display;
 use tricorn_admission::{Matched, Phase};
 use tricorn_meta::{GroupVersionKind, GroupVersionResource, Reason, Status, StatusDetails, UserInfo, gvk};
 
+/// Upstream's error for a response such as an error page, which it reads as a YAML string. People search for this text.
+const PLAIN_TEXT: &str = r#"json: cannot unmarshal string into Go value of type struct { APIVersion string "json:\"apiVersion,omitempty\""; Kind string "json:\"kind,omitempty\"" }"#;
+
 /// A version of AdmissionReview. Their requests are the same, but v1 is stricter about responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReviewVersion {
@@ -169,7 +172,9 @@ impl Verdict {
     /// Decodes the response to the review with this version and UID. An error is upstream's reason for the failed call.
     pub(super) fn decode(body: &[u8], version: ReviewVersion, uid: &str, phase: Phase) -> Result<Self, String> {
         let review: AdmissionReview = serde_json::from_slice(body).map_err(|error| {
-            format!("failed to call webhook: couldn't get version/kind; json parse error: {}", syntax_error(body, &error))
+            let why =
+                if body.trim_ascii_start().first().is_some_and(|first| !b"{[".contains(first)) { PLAIN_TEXT } else { &error.to_string() };
+            format!("failed to call webhook: couldn't get version/kind; json parse error: {why}")
         })?;
         let invalid = |why: &dyn Display| format!("received invalid webhook response: {why}");
         let response = review.response.ok_or_else(|| invalid(&"webhook response was absent"))?;
@@ -211,13 +216,4 @@ fn verify_patch_type(phase: Phase, has_patch: bool, patch_type: Option<&str>) ->
         (Phase::Mutating, true, Some("")) => "webhook returned invalid response.patchType of \"\"",
         _ => return Ok(()),
     })
-}
-
-/// Go's words for text that does not even begin like JSON, such as an error page. Otherwise `error`.
-pub(super) fn syntax_error(text: &[u8], error: &dyn Display) -> String {
-    match text.trim_ascii_start().first().copied() {
-        None => "unexpected end of JSON input".to_owned(),
-        Some(first) if first.is_ascii_digit() || b"{[\"-tfn".contains(&first) => error.to_string(),
-        Some(first) => format!("invalid character '{}' looking for beginning of value", first.escape_ascii()),
-    }
 }
