@@ -2,7 +2,7 @@
 //!
 //! This is by far the longest test, so it runs at low priority alongside the other long ones.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tricorn_bench::{EtcdCluster, KubeApiserver};
@@ -18,7 +18,8 @@ const GATES: &str = "CBORServingAndStorage ContainerRestartRules DRAConsumableCa
 #[tokio::test]
 #[ignore = "long: make test-long"]
 async fn responses_match_kube_apiserver() {
-    let Some(program) = upstream("kube-apiserver").await else { return };
+    let given = std::env::var_os("KUBE_APISERVER").map(PathBuf::from);
+    let Some(program) = (if given.is_some() { given } else { upstream("kube-apiserver").await }) else { return };
     let python = python("websocket", &["pyyaml", "websocket-client"]).await;
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("python/upstream");
     let policy = format!("--audit-policy-file={}", scripts.join("audit.yaml").display());
