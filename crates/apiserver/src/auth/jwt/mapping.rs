@@ -26,7 +26,7 @@ enum Source {
         name: String,
         prefix: String,
     },
-    Expression(Expression),
+    Expression(Box<Expression>),
 }
 
 struct Rule {
@@ -178,7 +178,9 @@ impl Source {
                 FieldError::required(&at, "prefix is required when claim is set. It can be set to an empty string to disable prefixing")
             }
             (name, "", prefix) => return Self::Claim { name: name.to_owned(), prefix: prefix.unwrap_or_default().to_owned() },
-            ("", source, None) => return scope.value(source, &path.child("expression"), errors).map_or(Self::None, Self::Expression),
+            ("", source, None) => {
+                return scope.value(source, &path.child("expression"), errors).map(Box::new).map_or(Self::None, Self::Expression);
+            }
             ("", _, Some(prefix)) => FieldError::invalid(&at, prefix, "may not be specified when expression is set"),
             _ => FieldError::invalid(path, "", BOTH_SET),
         });
