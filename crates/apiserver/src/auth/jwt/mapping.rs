@@ -62,7 +62,8 @@ impl Mapping {
         mapping.add_extra(&mappings.extra, &claims, &at.child("extra"), errors);
         if let Source::Expression(username) = &mapping.username {
             let (extra, rules) = (mapping.extra.iter().map(|(_, value)| value), mapping.claim_rules.iter().map(|rule| &rule.condition));
-            if username.selects("email") && !extra.chain(rules).chain([username]).any(|expression| expression.selects("email_verified")) {
+            if username.selects("email") && !extra.chain(rules).chain([&**username]).any(|expression| expression.selects("email_verified"))
+            {
                 errors.push(FieldError::invalid(&at.child("username.expression"), username.source.as_str(), EMAIL_UNVERIFIED));
             }
         }
