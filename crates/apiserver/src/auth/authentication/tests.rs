@@ -112,7 +112,7 @@ async fn the_webhook_authenticates_other_tokens_and_its_answers_are_cached() {
 
 #[tokio::test]
 async fn a_syntax_error_does_not_quote_the_webhooks_kubeconfig() {
-    let Err(error) = Authentication::load(&options, API).await else { panic!("the file was accepted") };
+    let config = file(&"users: [{name: server, user: {token: swordfish}]\n");
     let options = AuthenticationOptions { webhook_config_file: Some(config.path().into()), ..AuthenticationOptions::default() };
     let error = Authentication::load(&options, API).await.err().unwrap();
     assert!(error.contains("line 1") && !error.contains("swordfish"), "{error}");
