@@ -19,7 +19,7 @@ pub(super) fn set_user(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), S
     let mut add = |field: &str, text: &str| {
         let refused = || Status::bad_request(format!("the user's {field} {text:?} cannot be passed to an aggregated API server"));
         // The backend would trim the value, and so take " system:masters" for another group.
-        let value = HeaderValue::try_from(text).ok().filter(|_| text.trim_ascii() == text).ok_or_else(refused)?;
+        let value = HeaderValue::from_bytes(text.as_bytes()).ok().filter(|_| text.trim_ascii() == text).ok_or_else(refused)?;
         let name = HeaderName::try_from(format!("{PREFIX}{field}")).map_err(|_| refused())?;
         headers.try_append(name, value).map(drop).map_err(|_| refused())
     };

@@ -42,7 +42,7 @@ pub(super) async fn serve(
     let authority = upstream.authority();
     let links = Links { prefix: path.strip_suffix(rest).unwrap_or(path), authority: &authority };
     let rest = admitted.as_deref().unwrap_or(if rest.is_empty() { "/" } else { rest });
-    request.headers_mut().insert("x-forwarded-uri", HeaderValue::try_from(path).map_err(Status::internal)?);
+    request.headers_mut().insert("x-forwarded-uri", HeaderValue::from_bytes(path.as_bytes()).map_err(Status::internal)?);
     let mut response = egress.forward(upstream, &format!("{rest}{query}"), request, None).await?;
     if let Some(location) = response.headers().get(LOCATION).and_then(|location| links.url(location.to_str().ok()?)) {
         response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).map_err(Status::internal)?);
