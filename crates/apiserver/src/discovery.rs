@@ -2,6 +2,7 @@
 
 mod groups;
 pub(crate) mod openapi;
+pub(crate) mod version;
 
 pub(crate) use groups::{CUSTOM_PRIORITIES, Served};
 

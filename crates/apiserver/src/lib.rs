@@ -7,7 +7,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `blocking`, `object_meta`, `tasks`, `version` | small helpers |
+//! | `blocking`, `object_meta`, `tasks` | small helpers |
 //! | `http` | connections, URL parsing, bodies and WebSockets |
 //! | `audit`, `context` | audit events, and the per-request state that carries them |
 //! | `handlers`, `storage` | a `ResourceHandler` for each served resource version, and where its objects are stored |
@@ -18,8 +18,8 @@
 //! | `resources` | subresources, and resources that are not stored |
 //! | `apiextensions`, `aggregator`, `discovery` | CustomResourceDefinitions; APIServices; discovery and OpenAPI |
 //! | `flowcontrol`, `bootstrap` | API Priority and Fairness; the objects that every cluster has |
-//! | `metrics`, `health`, `filters` | request metrics, health endpoints, and the remaining stages of the filter chain |
-//! | `server` | wiring, the filter chain and routing: the only module that sees all components |
+//! | `metrics`, `filters` | request metrics, and the remaining stages of the filter chain |
+//! | `server` | wiring, the filter chain, routing and health endpoints: the only module that sees all components |
 
 mod admission;
 mod aggregator;
@@ -36,7 +36,6 @@ mod egress;
 mod filters;
 mod flowcontrol;
 mod handlers;
-mod health;
 mod http;
 mod metrics;
 mod object_meta;
@@ -47,13 +46,12 @@ mod storage;
 mod tasks;
 #[cfg(test)]
 mod testing;
-mod version;
 
 pub use audit::{Audit, AuditLog, AuditMode, AuditWebhook, RotatedFile, Rotation};
 pub use auth::{Authentication, AuthenticationOptions, AuthorizationOptions, Authorizers, OidcOptions, TokenAuthenticator, UNJOINED_EXTRA};
 pub use codec::decode::read_object;
+pub use discovery::version::KUBERNETES_VERSION;
 pub use filters::cors::AllowedOrigin;
 pub use handlers::RuntimeConfig;
 pub use server::{ApiServer, ApiServerConfig, FrontProxy, Listening, LocalService, TokenOptions};
 pub use tricorn_admission::PluginSelection;
-pub use version::KUBERNETES_VERSION;

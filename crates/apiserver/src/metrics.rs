@@ -4,9 +4,9 @@ mod labels;
 
 pub(crate) use labels::RequestLabels;
 
+use crate::discovery::version::git_version;
 use crate::handlers::ResourceHandler;
 use crate::storage::Storage;
-use crate::version::git_version;
 use labels::{ResourceLabels, ResponseLabels};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;

@@ -4,6 +4,7 @@
 
 pub(crate) mod chain;
 mod config;
+mod health;
 mod listener;
 mod local;
 mod router;
@@ -23,13 +24,13 @@ use crate::discovery::openapi::OpenApi;
 use crate::egress::Egress;
 use crate::filters::limits::Limits;
 use crate::flowcontrol;
-use crate::health::Check;
 use crate::metrics::{self, Metrics};
 use crate::resources::{Resources, TokenIssuer};
 use crate::rest::verbs::Watches;
 use crate::rest::{Admission, WritePipeline};
 use crate::storage::Storage;
 use crate::tasks::Tasks;
+use health::Check;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::Semaphore;

@@ -15,8 +15,8 @@ const MODULE_ORDER: &[(&str, &str)] = &[
     ),
     (
         "apiserver",
-        "blocking object_meta tasks version http audit context handlers storage codec auth allocator egress admission rest resources apiextensions
-         aggregator discovery flowcontrol bootstrap metrics health filters server",
+        "blocking object_meta tasks http audit context handlers storage codec auth allocator egress admission rest resources apiextensions
+         aggregator discovery flowcontrol bootstrap metrics filters server",
     ),
     ("etcd-api", "error authn budget transport config services metrics http inspect server"),
     ("controllers", "config framework apps auth batch lifecycle network node policy storage"),

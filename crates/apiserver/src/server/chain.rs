@@ -1,7 +1,7 @@
 //! The filter chain that every request goes through. Each function below calls the next: CORS and the audit ID, metrics and panic recovery,
 //! the timeout, authentication, audit and impersonation, concurrency limits, authorization, and then the router.
 
-use super::{Server, router};
+use super::{Server, health, router};
 use crate::audit::RequestFacts;
 use crate::auth::authentication;
 use crate::auth::service_account::Remarks;
@@ -9,7 +9,6 @@ use crate::codec::respond;
 use crate::context::RequestContext;
 use crate::filters::limits::RequestPermit;
 use crate::filters::{cors, impersonation, timeout, warning_headers};
-use crate::health;
 use crate::http::{HandlerResult, Query, RequestInfo, response_body, websocket};
 use crate::metrics::RequestLabels;
 use crate::object_meta;

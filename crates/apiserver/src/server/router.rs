@@ -1,14 +1,12 @@
 //! Routes an authorized request by its path: to a resource, discovery, OpenAPI, health or metrics.
 
-use super::Server;
+use super::{Server, health};
 use crate::codec::respond;
 use crate::context::RequestContext;
-use crate::discovery::{self, Served, openapi};
+use crate::discovery::{self, Served, openapi, version};
 use crate::flowcontrol;
 use crate::handlers::ResourceHandler;
-use crate::health;
 use crate::http::{HandlerResult, RequestInfo};
-use crate::version;
 use axum::body::Body;
 use http::{Method, Request, StatusCode};
 use tricorn_meta::Status;
