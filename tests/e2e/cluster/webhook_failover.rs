@@ -62,6 +62,8 @@ async fn writes_under_admission_survive_the_leaders_death() {
         until("all writes wait", TIMEOUT, async || Some(()).filter(|()| calls.load(Ordering::Relaxed) == WRITES).ok_or("some do not"))
             .await;
         kill(cluster.file(), &leader).await.unwrap();
+        // A write that is sent to the dead leader is indeterminate, as in etcd, so the webhook answers only after the election.
+        until("the follower reaches a new leader", TIMEOUT, async || maps.list(&ListParams::default()).await.map(drop)).await;
         drop(closed);
     };
     join(writes, fault).await;
