@@ -55,6 +55,10 @@ def compared(name, ask):
 
 counts, met = collections.Counter(), set()
 areas = (itself, discovery, chain, verbs, definitions, crd_rules, conversion, stories, courses, admission, policies, trust, running, sockets, habits, published, fields, chance, webhooks)
+if int(servers[1].get("/version")["minor"].rstrip("+")) < 36:
+    print("skipped: the comparison of CRD rules and admission policies needs kube-apiserver 1.36")
+    areas = tuple(area for area in areas if area not in (crd_rules, policies))
+    known = [pattern for pattern in known if not pattern.pattern.startswith(("^rules ", "^policies "))]
 chosen = os.environ.get("AREAS", "").split()
 for area in (area for area in areas if area.__name__ in chosen or not chosen):
     for name, ask in area.questions(servers):

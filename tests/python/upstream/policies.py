@@ -339,9 +339,6 @@ def authors(servers: list[Server]) -> Iterator[Question]:
 
 def questions(servers: list[Server]) -> Iterator[Question]:
     """All questions of this area."""
-    if int(servers[1].get("/version")["minor"].rstrip("+")) < 36:
-        print("skipped: the comparison of admission policies needs kube-apiserver 1.36")
-        return
     yield from written()
     for server in servers:
         prepare(server)
