@@ -145,7 +145,7 @@ impl Extension {
     }
 
     async fn list_converted(&self, query: &str) -> Result<()> {
-        let text = self.send(Method::GET, &(self.collection("v2") + query), &Value::Null).await?;
+        let text = self.send(Method::GET, &(self.collection("v1beta1") + query), &Value::Null).await?;
         let found = serde_json::from_str::<Page>(&text)?.items.len() as u64;
         ensure!(found == self.count && text.contains("\"payload\":"), "a list has {found} of {} objects, or is not converted", self.count);
         Ok(())

@@ -97,8 +97,8 @@ pub(super) fn spec_with_rules() -> Value {
     sections(&json!({"min": 1, "max": 3, "name": "front-end", "mode": "safe", "timeout": "90s", "ports": [80, 443, 8080]}))
 }
 
-/// A CRD with two versions and a conversion webhook.
+/// A CRD with two versions and a conversion webhook. The stored one is preferred, or controllers would convert objects before the lists.
 pub(super) fn converted_definition(run: &str, client_config: &Value) -> Vec<Manifest> {
     let conversion = json!({"strategy": "Webhook", "webhook": {"clientConfig": client_config, "conversionReviewVersions": ["v1"]}});
-    definition(run, &[("v1", json!({"data": {"type": "string"}})), ("v2", json!({"payload": {"type": "string"}}))], &conversion)
+    definition(run, &[("v1", json!({"data": {"type": "string"}})), ("v1beta1", json!({"payload": {"type": "string"}}))], &conversion)
 }

@@ -94,9 +94,9 @@ fn answer(review: Value) -> Value {
     json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response})
 }
 
-/// `spec.data` of v1 is `spec.payload` in v2.
+/// `spec.data` of v1 is `spec.payload` in v1beta1.
 fn convert(mut object: Value, api_version: &Value) -> Option<Value> {
-    let (from, to) = if api_version.as_str()?.ends_with("/v2") { ("data", "payload") } else { ("payload", "data") };
+    let (from, to) = if api_version.as_str()?.ends_with("/v1beta1") { ("data", "payload") } else { ("payload", "data") };
     let spec = object.get_mut("spec")?.as_object_mut()?;
     let value = spec.shift_remove(from)?;
     spec.insert(to.to_owned(), value);
