@@ -40,7 +40,7 @@ pub(crate) async fn run(context: Context) -> Result<(), ControllerError> {
         objects: context.objects(),
         clock: context.clock.clone(),
     };
-    // Not on updates: whoever removes the label that invalidates a token needs time to use it.
+    // Not on updates: a user who removes the label that invalidates a token needs time to use it.
     builder.on_change(&this.secrets, |change, queue| {
         if let Change::Added(secret) = change {
             queue.add(Key::of(secret.as_ref()));
