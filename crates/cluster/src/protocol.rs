@@ -65,6 +65,14 @@ pub enum Addon {
     Dns,
     /// The StorageClass local-path and its provisioner
     LocalStorage,
+    /// Routes between nodes, the CNI configuration and NetworkPolicy, for another CNI plugin
+    Network,
+    /// The enforcement of NetworkPolicies, for another implementation
+    NetworkPolicy,
+    /// The Service proxy, for kube-proxy
+    Proxy,
+    /// Addresses for Services of type LoadBalancer, for MetalLB or a cloud's controller
+    LoadBalancer,
     /// A component that only a newer server knows
     #[serde(other)]
     #[value(skip)]

@@ -9,7 +9,10 @@ use serde::Deserialize;
 const LAYERS: &[(&str, &[&str])] = &[
     ("foundation", &["meta", "proto", "pki", "net", "metrics"]),
     ("pure", &["mvcc", "cel", "schema", "patch", "authz"]),
-    ("components", &["store", "store-rocksdb", "registry", "admission", "controllers", "scheduler", "kubelet", "proxy", "dns", "client"]),
+    (
+        "components",
+        &["store", "store-rocksdb", "registry", "admission", "controllers", "scheduler", "kubelet", "network", "proxy", "dns", "client"],
+    ),
     ("servers", &["etcd-api", "apiserver", "cluster"]),
     ("development", &["testbed", "sim", "bench", "xtask"]),
     ("binary", &["tricorn"]),
@@ -25,13 +28,15 @@ const SAME_LAYER: &[(&str, &str)] = &[
     ("controllers", "client"),
     ("scheduler", "client"),
     ("kubelet", "client"),
+    ("network", "client"),
     ("proxy", "client"),
+    ("proxy", "network"),
     ("dns", "client"),
     ("cluster", "apiserver"),
 ];
 
 /// Crates that reach the cluster only through the Kubernetes API, and so may not depend on `SERVER_INTERNALS`.
-const API_CLIENTS: &[&str] = &["controllers", "scheduler", "kubelet", "proxy", "dns", "client"];
+const API_CLIENTS: &[&str] = &["controllers", "scheduler", "kubelet", "network", "proxy", "dns", "client"];
 const SERVER_INTERNALS: &[&str] = &["registry", "store", "mvcc", "admission"];
 
 /// Libraries that only the listed crates may depend on.

@@ -1,0 +1,1 @@
+//! Interfaces to the kernel: iptables, IP sets, conntrack and sysctls.

@@ -1,0 +1,1 @@
+//! The pod network: the CNI configuration, and a direct route or a VXLAN tunnel to the pods of each other node.
