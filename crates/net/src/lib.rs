@@ -10,4 +10,4 @@ mod tcp;
 pub use backoff::Backoff;
 pub use coalescer::{CoalescedStream, Flusher, coalesce_writes};
 pub use http1::{ConnectionTask, send_request};
-pub use tcp::{accept, min_retransmit_timeout, set_low_latency};
+pub use tcp::{accept, listen_on_all, min_retransmit_timeout, set_low_latency};
