@@ -1,15 +1,5 @@
-//! The CNI configuration of the pod network: a bridge with the node's pod CIDR, written once that is known.
-//!
-//! The bridge plugin does not masquerade. The proxy owns all iptables rules, and masquerades only traffic that leaves the cluster.
+//! containerd's cache of CNI results.
 
-use std::path::Path;
-
-use serde_json::json;
-
-use crate::error::{Error, Result};
-
-/// File name of the configuration.
-pub const FILE: &str = "10-tricorn.conflist";
 /// Where containerd caches the CNI result of each sandbox.
 const RESULTS_DIR: &str = "/var/lib/cni/results";
 
@@ -27,45 +17,4 @@ pub fn remove_corrupt_results() {
             tracing::warn!(path = %path.display(), %error, "failed to remove a corrupt CNI result");
         }
     }
-}
-
-/// The configuration list for a node's pod CIDR. `host-local` keeps its address allocations in `state_dir`.
-pub fn conflist(pod_cidr: &str, state_dir: &Path) -> String {
-    json!({
-        "cniVersion": "0.4.0",
-        "name": "tricorn",
-        "plugins": [
-            {
-                "type": "bridge",
-                "bridge": "cni0",
-                "isGateway": true,
-                "isDefaultGateway": true,
-                "ipMasq": false,
-                "hairpinMode": true,
-                "forceAddress": true,
-                "ipam": {
-                    "type": "host-local",
-                    "ranges": [[{"subnet": pod_cidr}]],
-                    "dataDir": state_dir.join("networks"),
-                },
-            },
-            {"type": "portmap", "capabilities": {"portMappings": true}, "snat": true},
-        ],
-    })
-    .to_string()
-}
-
-/// Writes the configuration atomically, and returns whether it changed.
-pub fn write(conf_dir: &Path, pod_cidr: &str, state_dir: &Path) -> Result<bool> {
-    let path = conf_dir.join(FILE);
-    let text = conflist(pod_cidr, state_dir);
-    if std::fs::read_to_string(&path).is_ok_and(|current| current == text) {
-        return Ok(false);
-    }
-    std::fs::create_dir_all(conf_dir).map_err(Error::io("create", conf_dir))?;
-    std::fs::create_dir_all(state_dir).map_err(Error::io("create", state_dir))?;
-    let partial = conf_dir.join(".partial");
-    std::fs::write(&partial, text).map_err(Error::io("write", &partial))?;
-    std::fs::rename(&partial, &path).map_err(Error::io("rename to", &path))?;
-    Ok(true)
 }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Taint;
+use tricorn_meta::IpFamily;
 
 use crate::ResolvConf;
 
@@ -13,8 +14,10 @@ use crate::ResolvConf;
 pub struct KubeletConfig {
     /// The Node's name.
     pub node_name: String,
-    /// The node's address, on which 10250 is served and which pods of the host network have.
+    /// The node's primary address, on which 10250 is served.
     pub node_ip: IpAddr,
+    /// The node's address of the other IP family, on a dual-stack node.
+    pub secondary_node_ip: Option<IpAddr>,
     /// The kubelet's own directory: pods, volumes, containerd, CNI. An absolute path, short enough for a socket below it.
     pub root_dir: PathBuf,
     /// The directory of pod logs, which are `NAMESPACE_NAME_UID/CONTAINER/N.log`. Upstream uses `/var/log/pods`.
@@ -33,8 +36,10 @@ pub struct KubeletConfig {
     pub private_registry: Option<PathBuf>,
     /// Sysctls outside the safe set that pods may set: names, or prefixes that end in `*`.
     pub allowed_unsafe_sysctls: Vec<String>,
-    /// The CIDR of all pods.
-    pub cluster_cidr: String,
+    /// The family of a dual-stack pod's first address.
+    pub primary_pod_family: IpFamily,
+    /// Whether pods get their addresses from the Node's pod CIDRs. Another CNI plugin may have ranges of its own.
+    pub uses_pod_cidr: bool,
     /// Certificate that 10250 is served with, PEM.
     pub tls_cert: PathBuf,
     /// Its key, PEM.
@@ -51,6 +56,8 @@ pub struct KubeletConfig {
     pub runc: PathBuf,
     /// Directory of the CNI plugins.
     pub cni_bin_dir: PathBuf,
+    /// Directory of the CNI configuration.
+    pub cni_conf_dir: PathBuf,
     /// Labels the Node is registered with, in addition to those the kubelet derives.
     pub node_labels: BTreeMap<String, String>,
     /// Taints the Node is registered with.
@@ -74,6 +81,7 @@ impl KubeletConfig {
         Self {
             node_name: node_name.to_owned(),
             node_ip,
+            secondary_node_ip: None,
             root_dir: root_dir.to_path_buf(),
             pod_logs_dir: root_dir.join("logs"),
             images_dir: root_dir.join("images"),
@@ -83,7 +91,8 @@ impl KubeletConfig {
             resolv_conf: None,
             private_registry: None,
             allowed_unsafe_sysctls: Vec::new(),
-            cluster_cidr: "10.42.0.0/16".into(),
+            primary_pod_family: IpFamily::of(node_ip),
+            uses_pod_cidr: true,
             tls_cert: root_dir.join("pki/kubelet.crt"),
             tls_key: root_dir.join("pki/kubelet.key"),
             client_ca: root_dir.join("pki/ca.crt"),
@@ -92,6 +101,7 @@ impl KubeletConfig {
             containerd: "/usr/bin/containerd".into(),
             runc: "/usr/sbin/runc".into(),
             cni_bin_dir: "/usr/lib/cni".into(),
+            cni_conf_dir: root_dir.join("cni/conf"),
             node_labels: BTreeMap::new(),
             taints: Vec::new(),
             register: true,
@@ -100,6 +110,11 @@ impl KubeletConfig {
             cgroup_parent: format!("/tricorn/{node_name}"),
             stop_pods_on_shutdown: false,
         }
+    }
+
+    /// The node's addresses, which pods of the host network have too. The primary one is first.
+    pub fn node_ips(&self) -> Vec<String> {
+        std::iter::once(self.node_ip).chain(self.secondary_node_ip).map(|address| address.to_string()).collect()
     }
 
     /// containerd's own directory.
@@ -125,11 +140,6 @@ impl KubeletConfig {
     /// Reads the host's resolver configuration as it is now.
     pub fn host_resolver(&self) -> crate::Result<ResolvConf> {
         ResolvConf::read(&self.resolv_conf.clone().unwrap_or_else(ResolvConf::default_path))
-    }
-
-    /// Directory of the CNI network configuration.
-    pub fn cni_conf_dir(&self) -> PathBuf {
-        self.root_dir.join("cni/conf")
     }
 
     /// Directory of one pod: volumes, hosts file, termination messages.

@@ -9,6 +9,7 @@ use tricorn_client::Recorder;
 use crate::config::KubeletConfig;
 use crate::cri::Cri;
 use crate::images::pull::ImagePuller;
+use crate::network::NodeNetwork;
 use crate::object_cache::ObjectCache;
 use crate::pod::admission::NodeFeatures;
 use crate::pod::env::DownwardValues;
@@ -63,8 +64,10 @@ pub struct Context {
     pub services: Store<Service>,
     /// Whether `services` has synced. The store's own `wait_until_ready` would wake only one waiter.
     pub services_synced: watch::Receiver<bool>,
-    /// The Node's pod CIDR, once it is known.
+    /// The Node's primary pod CIDR, once it is known, if pods get their addresses from it.
     pub pod_cidr: watch::Sender<Option<IpNet>>,
+    /// The node's network.
+    pub network: std::sync::Arc<dyn NodeNetwork>,
     /// The machine's capacity.
     pub machine: Machine,
 }
@@ -72,11 +75,11 @@ pub struct Context {
 impl Context {
     /// The values that the downward API needs for a pod.
     pub fn downward_values(&self, pod_ips: &[String], pod: &Pod) -> DownwardValues {
-        let host_ip = self.config.node_ip.to_string();
-        let pod_ips = if crate::pod::spec::host_network(pod) { vec![host_ip.clone()] } else { pod_ips.to_vec() };
+        let host_ips = self.config.node_ips();
+        let pod_ips = if crate::pod::spec::host_network(pod) { host_ips.clone() } else { pod_ips.to_vec() };
         DownwardValues {
             pod_ips,
-            host_ip,
+            host_ips,
             node_milli_cpu: self.machine.milli_cpu,
             node_memory_bytes: self.machine.memory_bytes,
             node_storage_bytes: self.machine.storage_bytes,

@@ -16,6 +16,7 @@ use crate::context::{Context, Machine};
 use crate::cri::Cri;
 use crate::error::{Error, Result};
 use crate::images::pull::ImagePuller;
+use crate::network::NodeNetwork;
 use crate::object_cache::ObjectCache;
 use crate::pod::admission::NodeFeatures;
 use crate::pod_manager::{PodManager, Pods};
@@ -35,11 +36,16 @@ impl Kubelet {
     /// # Errors
     /// If containerd does not start, or `registries.yaml`, the port or the certificates cannot be used. Later failures are logged and
     /// retried.
-    pub fn run(config: KubeletConfig, client: kube::Client, stop: CancellationToken) -> BoxFuture<'static, Result<()>> {
-        Box::pin(Self::work(config, client, stop))
+    pub fn run(
+        config: KubeletConfig,
+        client: kube::Client,
+        network: Arc<dyn NodeNetwork>,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, Result<()>> {
+        Box::pin(Self::work(config, client, network, stop))
     }
 
-    async fn work(config: KubeletConfig, client: kube::Client, stop: CancellationToken) -> Result<()> {
+    async fn work(config: KubeletConfig, client: kube::Client, network: Arc<dyn NodeNetwork>, stop: CancellationToken) -> Result<()> {
         for path in [&config.pods_dir(), &config.pod_logs_dir] {
             std::fs::create_dir_all(path).map_err(Error::io("create", path))?;
             // The files below, Secrets and tokens included, are readable by whichever user a container runs as.
@@ -55,7 +61,7 @@ impl Kubelet {
         config.host_resolver()?;
         crate::cni::remove_corrupt_results();
         let containerd = Containerd::start(&config, &cri).await?;
-        let result = Self::with_runtime(config.clone(), client, cri, puller, stop).await;
+        let result = Self::with_runtime(config.clone(), client, network, cri, puller, stop).await;
         containerd.stop().await;
         if config.stop_pods_on_shutdown {
             let clean = tokio::task::spawn_blocking(move || crate::runtime::cleanup(&config)).await;
@@ -69,6 +75,7 @@ impl Kubelet {
     async fn with_runtime(
         config: KubeletConfig,
         client: kube::Client,
+        network: Arc<dyn NodeNetwork>,
         cri: Cri,
         puller: Arc<ImagePuller>,
         stop: CancellationToken,
@@ -95,6 +102,7 @@ impl Kubelet {
             services,
             services_synced,
             pod_cidr: tokio::sync::watch::Sender::default(),
+            network,
             machine,
         });
         let pods = Pods::default();

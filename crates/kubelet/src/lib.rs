@@ -1,9 +1,9 @@
 //! The kubelet: watches the pods bound to its node, runs them through the Container Runtime Interface on a containerd that it starts, and
 //! reports their status and the node's. It reaches the API only through a [`kube::Client`], and must not depend on the store, the
-//! registry or the proxy.
+//! registry, the network or the proxy.
 
 pub mod cgroup;
-pub mod cni;
+mod cni;
 pub mod config;
 pub mod context;
 pub mod cri;
@@ -11,6 +11,7 @@ pub mod error;
 pub mod images;
 mod kubelet;
 pub mod logs;
+mod network;
 pub mod node;
 pub mod object_cache;
 pub mod pod;
@@ -25,5 +26,6 @@ pub mod volumes;
 pub use config::KubeletConfig;
 pub use error::{Error, Result};
 pub use kubelet::Kubelet;
+pub use network::{NetworkStatus, NodeNetwork};
 pub use resolv_conf::ResolvConf;
 pub use runtime::cleanup;

@@ -1,4 +1,4 @@
-//! Registers the Node and updates its status. Also configures the pod network once the Node has a pod CIDR.
+//! Registers the Node and updates its status.
 
 pub mod info;
 pub mod lease;
@@ -16,7 +16,6 @@ use tokio_util::sync::CancellationToken;
 use tricorn_client::EventKind::Normal;
 use tricorn_proto::cri;
 
-use crate::cni;
 use crate::context::Context;
 use crate::error::{Error, Result};
 
@@ -29,7 +28,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Keeps the Node object registered and its status current, until cancelled.
 pub async fn run(context: Arc<Context>, stop: CancellationToken) {
-    let mut syncer = NodeSyncer { context, registered: false, written: None, ready: false };
+    let mut syncer = NodeSyncer { context, started: tokio::time::Instant::now(), registered: false, written: None, ready: false };
     let mut warned = false;
     loop {
         let pause = match syncer.sync().await {
@@ -57,6 +56,7 @@ pub async fn run(context: Arc<Context>, stop: CancellationToken) {
 
 struct NodeSyncer {
     context: Arc<Context>,
+    started: tokio::time::Instant,
     registered: bool,
     written: Option<(tokio::time::Instant, Value)>,
     ready: bool,
@@ -85,7 +85,11 @@ impl NodeSyncer {
                 return Ok(());
             }
         };
-        self.configure_network(&node)?;
+        let pod_cidr =
+            node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_ref()?.parse().ok()).filter(|_| self.context.config.uses_pod_cidr);
+        if pod_cidr.is_some() {
+            self.context.pod_cidr.send_if_modified(|known| std::mem::replace(known, pod_cidr) != pod_cidr);
+        }
         self.update_status(&node).await
     }
 
@@ -122,24 +126,15 @@ impl NodeSyncer {
         }
     }
 
-    /// Writes the CNI configuration if the node has a pod CIDR.
-    fn configure_network(&self, node: &Node) -> Result<()> {
-        let Some(cidr) = node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_deref()) else { return Ok(()) };
-        let config = &self.context.config;
-        if cni::write(&config.cni_conf_dir(), cidr, &config.root_dir.join("cni/state"))? {
-            tracing::info!(cidr, "wrote the CNI configuration for the node's pod CIDR");
-        }
-        let range = cidr.parse().ok();
-        self.context.pod_cidr.send_if_modified(|known| std::mem::replace(known, range) != range);
-        Ok(())
-    }
-
     async fn update_status(&mut self, node: &Node) -> Result<()> {
         let mut observed = self.observe().await;
         // The runtime may still use the pod CIDR of an earlier Node of this name, which may now belong to another node.
-        if node.spec.as_ref().is_none_or(|spec| spec.pod_cidr.is_none()) {
+        if self.context.config.uses_pod_cidr && node.spec.as_ref().is_none_or(|spec| spec.pod_cidr.is_none()) {
             observed.not_ready.get_or_insert_with(|| "the node has no pod range yet".into());
         }
+        // The network's reason comes first: the runtime only knows that the CNI configuration is missing.
+        let network = status::network_problem(self.context.network.status(), node.status.as_ref(), self.started.elapsed());
+        observed.not_ready = network.or(observed.not_ready);
         let was_ready = std::mem::replace(&mut self.ready, observed.not_ready.is_none());
         let desired = status::build(&self.context, &observed, Timestamp::now(), node.status.as_ref());
         let stripped = status::without_times(&desired);
@@ -151,7 +146,9 @@ impl NodeSyncer {
             return Ok(());
         }
         let name = &self.context.config.node_name;
-        let patch = json!({"status": desired});
+        let mut patch = json!({"status": desired});
+        // Addresses are merged by type, which would make one of a dual-stack node's two InternalIPs.
+        patch["status"]["addresses"] = status::replace_addresses(&patch["status"], node.status.as_ref());
         let patched = self.api().patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)).await;
         let node = patched.map_err(Error::api("patch status of", self.object()))?;
         self.written = Some((tokio::time::Instant::now(), stripped));

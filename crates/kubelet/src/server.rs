@@ -51,9 +51,8 @@ impl Server {
     /// Reads the certificates and binds the port on the node's address.
     pub async fn bind(context: Arc<Context>, pods: Pods) -> Result<Self> {
         let tls = auth::acceptor(&context.config)?;
-        let address = (context.config.node_ip, context.config.port);
-        let listener =
-            TcpListener::bind(address).await.map_err(|error| Error::Invalid(format!("listen on {}:{}: {error}", address.0, address.1)))?;
+        let address = std::net::SocketAddr::new(context.config.node_ip, context.config.port);
+        let listener = TcpListener::bind(address).await.map_err(|error| Error::Invalid(format!("listen on {address}: {error}")))?;
         Ok(Self { listener, tls, context, pods })
     }
 

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::sync::Arc;
 
-use tokio::sync::watch;
+use parking_lot::Mutex;
 
 /// The problems of the node's network, by component.
 #[derive(Clone, Debug, Default)]
 pub struct Readiness {
-    problems: watch::Sender<BTreeMap<&'static str, Problem>>,
+    problems: Arc<Mutex<BTreeMap<&'static str, Problem>>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,13 +21,13 @@ enum Problem {
 impl Readiness {
     /// Adds a component, such as "the pod network". It is starting until it first reports.
     pub fn component(&self, name: &'static str) -> ReadinessReporter {
-        self.problems.send_modify(|problems| drop(problems.insert(name, Problem::Starting)));
+        self.problems.lock().insert(name, Problem::Starting);
         ReadinessReporter { name, readiness: self.clone() }
     }
 
-    /// Whether a component has yet to finish its first sync.
-    pub fn is_starting(&self) -> bool {
-        self.problems.borrow().values().any(|problem| *problem == Problem::Starting)
+    /// Whether a component has failed, as opposed to not having finished its first sync.
+    pub fn has_failed(&self) -> bool {
+        self.problems.lock().values().any(|problem| *problem != Problem::Starting)
     }
 
     /// Why the network is not ready. `None` if it is.
@@ -35,13 +36,8 @@ impl Readiness {
             Problem::Starting => format!("{name} is starting"),
             Problem::Failed(cause) => format!("{name} failed: {cause}"),
         };
-        let problems: Vec<String> = self.problems.borrow().iter().map(describe).collect();
+        let problems: Vec<String> = self.problems.lock().iter().map(describe).collect();
         (!problems.is_empty()).then(|| problems.join("; "))
-    }
-
-    /// Waits until the components have started, with success or not.
-    pub async fn started(&self) {
-        let _ = self.problems.subscribe().wait_for(|problems| problems.values().all(|problem| *problem != Problem::Starting)).await;
     }
 }
 
@@ -55,11 +51,7 @@ pub struct ReadinessReporter {
 impl ReadinessReporter {
     /// The component has installed all that it should.
     pub fn ready(&self) {
-        let mut before = None;
-        self.readiness.problems.send_if_modified(|problems| {
-            before = problems.remove(self.name);
-            before.is_some()
-        });
+        let before = self.readiness.problems.lock().remove(self.name);
         if matches!(before, Some(Problem::Failed(_))) {
             tracing::info!(component = self.name, "the node's network is in sync again");
         }
@@ -67,9 +59,7 @@ impl ReadinessReporter {
 
     /// The component failed, and will try again.
     pub fn failed(&self, error: impl Display) {
-        let problem = Problem::Failed(error.to_string());
-        let mut before = None;
-        self.readiness.problems.send_modify(|problems| before = problems.insert(self.name, problem));
+        let before = self.readiness.problems.lock().insert(self.name, Problem::Failed(error.to_string()));
         if matches!(before, Some(Problem::Failed(_))) {
             tracing::debug!(component = self.name, %error, "failed to sync the node's network; retrying");
         } else {
@@ -86,10 +76,11 @@ mod tests {
     fn the_network_is_ready_when_every_component_is() {
         let readiness = Readiness::default();
         let (routes, proxy) = (readiness.component("the pod network"), readiness.component("the proxy"));
+        assert!(!readiness.has_failed());
         routes.failed("no route");
         assert_eq!(readiness.problem().as_deref(), Some("the pod network failed: no route; the proxy is starting"));
         proxy.ready();
-        assert!(!readiness.is_starting());
+        assert!(readiness.has_failed());
         routes.ready();
         assert_eq!(readiness.problem(), None);
     }

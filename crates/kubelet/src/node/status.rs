@@ -1,5 +1,7 @@
 //! Builds the Node's status.
 
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::NodeStatus;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -8,6 +10,7 @@ use tricorn_proto::cri;
 
 use super::info;
 use crate::context::Context;
+use crate::network::NetworkStatus;
 
 /// The most images that a Node's status lists.
 const MAX_IMAGES: usize = 50;
@@ -15,6 +18,8 @@ const MAX_IMAGES: usize = 50;
 const MIN_AVAILABLE_MEMORY_BYTES: i64 = 100 << 20;
 /// Below this share of free storage, in thousandths, the node has DiskPressure.
 const MIN_FREE_STORAGE_PERMILLE: u64 = 50;
+/// How long a Ready node stays so while its restarted agent checks the routes and rules, which have stayed in the kernel.
+const NETWORK_START_GRACE: Duration = Duration::from_secs(60);
 
 /// The state of the container runtime.
 #[derive(Debug, Clone, Default)]
@@ -40,6 +45,16 @@ pub fn not_ready(status: &cri::RuntimeStatus) -> Option<String> {
     None
 }
 
+/// Why the network keeps the node from being ready. `old` is the Node's status, and `uptime` that of the kubelet.
+pub fn network_problem(network: NetworkStatus, old: Option<&NodeStatus>, uptime: Duration) -> Option<String> {
+    let is_ready = old.iter().flat_map(|old| old.conditions.iter().flatten()).any(|one| one.type_ == "Ready" && one.status == "True");
+    match network {
+        NetworkStatus::Ready => None,
+        NetworkStatus::Starting(_) if is_ready && uptime < NETWORK_START_GRACE => None,
+        NetworkStatus::Starting(why) | NetworkStatus::Failed(why) => Some(format!("network is not ready: {why}")),
+    }
+}
+
 /// Builds the status. Unchanged conditions keep their transition times from `old`.
 pub fn build(context: &Context, observed: &Observed, now: Timestamp, old: Option<&NodeStatus>) -> Value {
     let config = &context.config;
@@ -62,11 +77,10 @@ pub fn build(context: &Context, observed: &Observed, now: Timestamp, old: Option
             "pods": config.max_pods.to_string(),
         })
     };
+    let mut addresses: Vec<Value> = config.node_ips().iter().map(|address| json!({"type": "InternalIP", "address": address})).collect();
+    addresses.push(json!({"type": "Hostname", "address": config.node_name}));
     json!({
-        "addresses": [
-            {"type": "InternalIP", "address": config.node_ip.to_string()},
-            {"type": "Hostname", "address": config.node_name},
-        ],
+        "addresses": addresses,
         "capacity": resources(machine.memory_bytes),
         "allocatable": resources((machine.memory_bytes - MIN_AVAILABLE_MEMORY_BYTES).max(0)),
         "conditions": conditions(context, observed, now, old),
@@ -117,6 +131,13 @@ fn conditions(context: &Context, observed: &Observed, now: Timestamp, old: Optio
         .collect()
 }
 
+/// The patch of the Node's addresses. Those of the types that the kubelet does not report, such as an ExternalIP, stay.
+pub fn replace_addresses(desired: &Value, old: Option<&NodeStatus>) -> Value {
+    let own = desired["addresses"].as_array().cloned().unwrap_or_default();
+    let others = old.iter().flat_map(|old| old.addresses.iter().flatten()).filter(|one| own.iter().all(|own| own["type"] != *one.type_));
+    own.iter().cloned().chain(others.map(|address| json!(address))).chain([json!({"$patch": "replace"})]).collect()
+}
+
 /// Whether the Node still has the conditions in `desired`. The node lifecycle controller sets them to Unknown when heartbeats are missed.
 pub fn has_conditions(status: Option<&NodeStatus>, desired: &Value) -> bool {
     let current = status.and_then(|status| status.conditions.as_deref()).unwrap_or_default();
@@ -134,4 +155,30 @@ pub fn without_times(status: &Value) -> Value {
         }
     }
     status
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_restart_of_the_agent_keeps_the_node_ready_and_a_network_failure_does_not() {
+        let ready: NodeStatus = serde_json::from_value(json!({"conditions": [{"type": "Ready", "status": "True"}]})).unwrap();
+        let starting = || NetworkStatus::Starting("the proxy is starting".into());
+        assert_eq!(network_problem(starting(), Some(&ready), Duration::ZERO), None);
+        assert!(network_problem(starting(), None, Duration::ZERO).is_some());
+        assert!(network_problem(starting(), Some(&ready), NETWORK_START_GRACE).is_some());
+        let failed = network_problem(NetworkStatus::Failed("no route".into()), Some(&ready), Duration::ZERO);
+        assert_eq!(failed.as_deref(), Some("network is not ready: no route"));
+    }
+
+    #[test]
+    fn both_internal_addresses_are_written_and_an_external_one_stays() {
+        let address = |kind, address| json!({"type": kind, "address": address});
+        let old = json!({"addresses": [address("InternalIP", "192.0.2.9"), address("ExternalIP", "198.51.100.1")]});
+        let own = [address("InternalIP", "192.0.2.1"), address("InternalIP", "fd00::1")];
+        let patch = replace_addresses(&json!({"addresses": own}), Some(&serde_json::from_value(old).unwrap()));
+        assert_eq!(patch, json!([own[0], own[1], address("ExternalIP", "198.51.100.1"), {"$patch": "replace"}]));
+    }
 }

@@ -23,8 +23,8 @@ pub struct Sources {
 pub struct DownwardValues {
     /// The pod's addresses.
     pub pod_ips: Vec<String>,
-    /// The node's address.
-    pub host_ip: String,
+    /// The node's addresses.
+    pub host_ips: Vec<String>,
     /// Allocatable CPU in millicores.
     pub node_milli_cpu: i64,
     /// Allocatable memory, bytes.
@@ -153,7 +153,8 @@ pub fn field(pod: &Pod, path: &str, downward_values: &DownwardValues) -> Result<
         "metadata.annotations" => lines(&metadata.annotations),
         "spec.nodeName" => pod_spec.and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
         "spec.serviceAccountName" => pod_spec.and_then(|spec| spec.service_account_name.clone()).unwrap_or_default(),
-        "status.hostIP" | "status.hostIPs" => downward_values.host_ip.clone(),
+        "status.hostIP" => downward_values.host_ips.first().cloned().unwrap_or_default(),
+        "status.hostIPs" => downward_values.host_ips.join(","),
         "status.podIP" => downward_values.pod_ips.first().cloned().unwrap_or_default(),
         "status.podIPs" => downward_values.pod_ips.join(","),
         _ => {

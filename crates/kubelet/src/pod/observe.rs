@@ -1,6 +1,9 @@
 //! Reads a pod's sandboxes and containers from the runtime.
 
+use std::net::IpAddr;
+
 use k8s_openapi::jiff::Timestamp;
+use tricorn_meta::IpFamily;
 use tricorn_proto::cri;
 
 use super::observed::{ContainerInstance, Observed, Sandbox, State};
@@ -49,17 +52,25 @@ fn same_state(known: &State, now: i32) -> bool {
 }
 
 async fn describe_sandbox(context: &Context, sandbox: cri::PodSandbox, ready: bool) -> Result<Sandbox> {
-    let mut addresses = Vec::new();
-    if ready {
-        let request = cri::PodSandboxStatusRequest { pod_sandbox_id: sandbox.id.clone(), verbose: false };
-        let status = context.cri.pod_sandbox_status(&sandbox.id, request).await?;
-        if let Some(network) = status.status.and_then(|status| status.network).filter(|network| !network.ip.is_empty()) {
-            addresses.push(network.ip);
-            addresses.extend(network.additional_ips.into_iter().map(|ip| ip.ip));
-        }
-    }
+    let addresses = if ready { sandbox_addresses(context, &sandbox.id).await? } else { Vec::new() };
     let attempt = sandbox.metadata.map_or(0, |metadata| metadata.attempt);
     Ok(Sandbox { id: sandbox.id, attempt, ready, created: timestamp(sandbox.created_at), addresses })
+}
+
+/// The addresses of a sandbox, with that of the primary family first. containerd puts IPv4 first.
+pub async fn sandbox_addresses(context: &Context, id: &str) -> Result<Vec<String>> {
+    let request = cri::PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), verbose: false };
+    let status = context.cri.pod_sandbox_status(id, request).await?.status;
+    Ok(pod_addresses(status.and_then(|status| status.network).unwrap_or_default(), context.config.primary_pod_family))
+}
+
+/// A pod's status may have only one address of each family.
+fn pod_addresses(network: cri::PodSandboxNetworkStatus, primary: IpFamily) -> Vec<String> {
+    let texts = std::iter::once(network.ip).chain(network.additional_ips.into_iter().map(|address| address.ip));
+    let mut addresses: Vec<IpAddr> = texts.filter_map(|text| text.parse().ok()).collect();
+    addresses.sort_by_key(|address| IpFamily::of(*address) != primary);
+    addresses.dedup_by_key(|address| IpFamily::of(*address));
+    addresses.iter().map(IpAddr::to_string).collect()
 }
 
 async fn describe_container(context: &Context, uid: &str, found: &cri::Container) -> Result<Option<ContainerInstance>> {
@@ -95,4 +106,18 @@ async fn describe_container(context: &Context, uid: &str, found: &cri::Container
         hash: status.annotations.get(labels::CONTAINER_HASH).cloned().unwrap_or_default(),
         log_path: status.log_path,
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_has_one_address_of_each_family_and_the_primary_is_first() {
+        let additional_ips = ["fd00::2", "10.42.0.3"].map(|ip| cri::PodIp { ip: ip.into() }).into();
+        let network = cri::PodSandboxNetworkStatus { ip: "10.42.0.2".into(), additional_ips };
+        assert_eq!(pod_addresses(network.clone(), IpFamily::V4), ["10.42.0.2", "fd00::2"]);
+        assert_eq!(pod_addresses(network, IpFamily::V6), ["fd00::2", "10.42.0.2"]);
+        assert!(pod_addresses(Default::default(), IpFamily::V4).is_empty());
+    }
 }

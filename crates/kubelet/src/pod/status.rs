@@ -27,8 +27,8 @@ pub struct Input<'a> {
     pub sync_state: &'a SyncState,
     /// The waiting reasons of containers, from the plan.
     pub waiting: &'a [(String, Waiting)],
-    /// The node's address.
-    pub node_ip: &'a str,
+    /// The node's addresses, the primary one first.
+    pub node_ips: &'a [String],
     /// No container will be started again.
     pub finished: bool,
     /// The time.
@@ -62,8 +62,8 @@ pub fn status(input: Input<'_>) -> PodStatus {
         phase: Some(phase.to_owned()),
         reason: termination.map(|termination| termination.reason.clone()).or(old.reason.clone()),
         message: termination.map(|termination| termination.message.clone()).or(old.message.clone()),
-        host_ip: Some(input.node_ip.to_owned()),
-        host_ips: Some(vec![HostIP { ip: input.node_ip.to_owned() }]),
+        host_ip: input.node_ips.first().cloned(),
+        host_ips: Some(input.node_ips.iter().map(|ip| HostIP { ip: ip.clone() }).collect()),
         pod_ip: addresses.first().cloned(),
         pod_ips: (!addresses.is_empty()).then(|| addresses.iter().map(|ip| PodIP { ip: ip.clone() }).collect()),
         start_time: Some(old.start_time.clone().unwrap_or(Time(input.now))),
@@ -108,7 +108,7 @@ pub fn patch(status: &PodStatus, before: Option<&PodStatus>) -> serde_json::Resu
 
 fn addresses(input: &Input<'_>, old: &PodStatus) -> Vec<String> {
     if spec::host_network(input.pod) && input.observed.sandbox().is_some() {
-        return vec![input.node_ip.to_owned()];
+        return input.node_ips.to_vec();
     }
     let current = input.observed.addresses();
     if !current.is_empty() {

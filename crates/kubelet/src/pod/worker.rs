@@ -2,6 +2,7 @@
 
 mod actions;
 mod handle;
+mod network;
 mod probes;
 mod reporting;
 
@@ -32,6 +33,7 @@ use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::prober::{Kind, Report};
 use actions::Pull;
+use network::Attachment;
 
 pub use handle::WorkerHandle;
 
@@ -61,6 +63,7 @@ struct Worker {
     observed: Observed,
     observed_at: Instant,
     is_first_sync: bool,
+    attachment: Attachment,
     /// Whether admission has accepted or rejected the pod.
     admission_checked: bool,
     probes: HashMap<(String, Kind), AbortOnDropHandle<()>>,
@@ -112,6 +115,7 @@ impl Worker {
             observed: Observed::default(),
             observed_at: Instant::now(),
             is_first_sync: true,
+            attachment: Attachment::default(),
             admission_checked: false,
             probes: HashMap::new(),
             reports: mpsc::channel(PROBE_REPORT_QUEUE_LENGTH),
@@ -139,7 +143,7 @@ impl Worker {
             let result = Box::pin(self.sync(&pod)).await;
             self.log_sync_result(&pod, &result);
             let until = match result {
-                Ok(Next::Done) => return,
+                Ok(Next::Done) => return self.detach(&pod),
                 Ok(Next::Again) if syncs < MAX_CONSECUTIVE_SYNCS => {
                     syncs += 1;
                     continue;
@@ -220,6 +224,8 @@ impl Worker {
         }
         self.sync_probes(pod, &pod_containers);
         self.record_backoff_events(pod, &plan);
+        let attached = self.sync_network(pod).await;
+        plan.actions.retain(|action| attached.is_ok() || !matches!(action, Action::Start { .. }));
         let reported = if self.sync_state.removed_from_api { Ok(()) } else { self.report_status(pod, &pod_containers, &plan).await };
         // Containers are managed during an API outage too. Only Finish waits, since it removes the state that the final status is made from.
         plan.actions.retain(|action| reported.is_ok() || !matches!(action, Action::Finish { .. }));
@@ -231,7 +237,7 @@ impl Worker {
             // Also after a failed action, such as the removal of an exited container.
             self.refresh_volumes(pod, &plan).await;
         }
-        executed.and(reported).map(|()| Next::Wait(self.next_sync_time(&plan)))
+        executed.and(reported).and(attached).map(|()| Next::Wait(self.next_sync_time(&plan)))
     }
 
     /// Fails a new pod that admission rejects. A pod that already has a sandbox keeps running, whichever version of the kubelet started it.

@@ -44,7 +44,7 @@ impl Containerd {
                 socket.display()
             )));
         }
-        for path in [&directory, &config.cni_conf_dir()] {
+        for path in [&directory, &config.cni_conf_dir] {
             std::fs::create_dir_all(path).map_err(Error::io("create", path))?;
         }
         let file = directory.join("config.toml");
@@ -206,7 +206,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
         restrict = !may_lower_oom_score,
         registry_hosts = toml_path(&config.registry_hosts_dir()),
         cni_bin = toml_path(&config.cni_bin_dir),
-        cni_conf = toml_path(&config.cni_conf_dir()),
+        cni_conf = toml_path(&config.cni_conf_dir),
         runc = toml_path(&config.runc),
         runc_root = toml_path(&directory.join("runc")),
     )

@@ -105,6 +105,7 @@ mod tests {
             services: kube::runtime::reflector::store().0,
             services_synced: watch::channel(true).1,
             pod_cidr: watch::Sender::default(),
+            network: Arc::new(crate::network::OpenNetwork),
             machine: Machine::detect(&config),
             config,
             cri,

@@ -6,11 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Response};
 use http::{StatusCode, header};
-use tricorn_proto::cri;
 
 use super::ServerState;
 use super::error::HttpError;
 use super::stream::{connect, spawn_relay};
+use crate::pod::observe::sandbox_addresses;
 use crate::pod::spec;
 use crate::pod_manager;
 
@@ -36,7 +36,6 @@ async fn pod_address(state: &ServerState, namespace: &str, name: &str) -> Result
     if spec::host_network(&pod) {
         return Ok(state.context.config.node_ip);
     }
-    let request = cri::PodSandboxStatusRequest { pod_sandbox_id: id.clone(), verbose: false };
-    let response = state.context.cri.pod_sandbox_status(&id, request).await.map_err(|error| error.to_string())?;
-    response.status.and_then(|status| status.network?.ip.parse().ok()).ok_or_else(not_running)
+    let addresses = sandbox_addresses(&state.context, &id).await.map_err(|error| error.to_string())?;
+    addresses.first().and_then(|address| address.parse().ok()).ok_or_else(not_running)
 }

@@ -80,6 +80,7 @@ impl Planner<'_> {
 /// Whether the pod's address is outside the node's pod CIDR, and so unreachable. The CIDR can change after a restore, or when the Node is
 /// recreated.
 pub fn is_outside_pod_cidr(pod: &Pod, observed: &Observed, sync_state: &SyncState) -> bool {
-    let address = observed.addresses().first().and_then(|address| address.parse::<IpAddr>().ok());
-    !spec::host_network(pod) && sync_state.pod_cidr.zip(address).is_some_and(|(pod_cidr, address)| !pod_cidr.contains(&address))
+    let Some(pod_cidr) = sync_state.pod_cidr.filter(|_| !spec::host_network(pod)) else { return false };
+    let addresses: Vec<IpAddr> = observed.addresses().iter().filter_map(|address| address.parse().ok()).collect();
+    !addresses.is_empty() && !addresses.iter().any(|address| pod_cidr.contains(address))
 }

@@ -23,14 +23,14 @@ const MIN_REWRITE_INTERVAL: Duration = Duration::from_secs(10);
 impl Worker {
     /// Patches the pod's status if it has changed, or if another writer has overwritten it.
     pub(super) async fn report_status(&mut self, pod: &Pod, pod_containers: &[PodContainer], plan: &Plan) -> Result<()> {
-        let node_ip = self.context.config.node_ip.to_string();
+        let node_ips = self.context.config.node_ips();
         let current = status::status(status::Input {
             pod,
             pod_containers,
             observed: &self.observed,
             sync_state: &self.sync_state,
             waiting: &plan.waiting,
-            node_ip: &node_ip,
+            node_ips: &node_ips,
             finished: plan.finished,
             now: Timestamp::now(),
         });
