@@ -1,24 +1,35 @@
-//! Wires up an agent: joins the cluster, then runs the kubelet, the Service proxy and the DNS server.
+//! Wires up an agent: joins the cluster, then runs the kubelet, the node's network and the DNS server.
 
 mod dns;
+mod metrics;
+mod network;
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::Taint;
 use tokio_util::sync::CancellationToken;
 use tricorn_client::{Informers, Recorder};
 use tricorn_cluster::join::{AgentJoinConfig, AgentMembership, join_agent, maintain_membership};
 use tricorn_cluster::protocol::Addon;
 use tricorn_kubelet::{Kubelet, KubeletConfig};
-use tricorn_proxy::ProxyConfig;
+use tricorn_meta::IpFamily;
 
+use crate::process::host::default_route_address_of;
 use crate::process::lock;
+use network::Network;
 
 const WATCH_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Where Debian installs the reference CNI plugins, which the built-in pod network uses.
+const PACKAGED_CNI_BIN_DIR: &str = "/usr/lib/cni";
+/// Where other CNI plugins install themselves.
+const STANDARD_CNI_BIN_DIR: &str = "/opt/cni/bin";
+const STANDARD_CNI_CONF_DIR: &str = "/etc/cni/net.d";
 
 /// The settings of an agent.
 #[derive(Clone, Debug)]
@@ -49,8 +60,21 @@ pub struct Config {
     pub containerd: PathBuf,
     /// runc's executable.
     pub runc: PathBuf,
-    /// Directory of the CNI plugins.
-    pub cni_bin_dir: PathBuf,
+    /// Directory of the CNI plugins, if not the default one.
+    pub cni_bin_dir: Option<PathBuf>,
+    /// Directory of another CNI plugin's configuration, if not the default one.
+    pub cni_conf_dir: Option<PathBuf>,
+    /// The MTU of pods, if it is not to follow from the node's link.
+    pub pod_mtu: Option<u32>,
+    /// Where the network's metrics are served, if not at the default address.
+    pub metrics_address: Option<SocketAddr>,
+}
+
+impl Config {
+    /// The directory of the kubelet, containerd and the CNI state.
+    fn agent_dir(&self) -> PathBuf {
+        self.join.data_dir.join("agent")
+    }
 }
 
 /// Runs an agent until `stop` is cancelled. Its pods keep running afterwards.
@@ -72,55 +96,55 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
     Ok(())
 }
 
-/// Runs the kubelet, the proxy and the DNS server with the current certificates.
+/// Runs the kubelet, the network and the DNS server with the current certificates.
 async fn serve(config: &Config, membership: &AgentMembership, stop: CancellationToken) -> Result<()> {
     let node = membership.client("node")?;
     let client = membership.client("proxy")?;
-    let kubelet = kubelet_config(config, membership)?;
-    let mut dns = dns::config(config, &membership.settings)?;
+    let node_addresses = &network::node_addresses(&config.join.node_ips, &membership.settings.pod_ranges()?, default_route_address_of);
+    let kubelet = kubelet_config(config, membership, node_addresses)?;
+    let mut dns = dns::config(config, &membership.settings, node_addresses)?;
     if let Some(disabled) = dns.take_if(|_| membership.disabled.contains(&Addon::Dns)) {
         tracing::info!("the built-in DNS server is disabled");
         tricorn_dns::release(disabled.address.ip()).await;
     }
-    let proxy = ProxyConfig {
-        cluster_cidr: membership.settings.cluster_cidr.clone(),
-        dns_address: dns.as_ref().map(|dns| dns.address.ip()),
-        ..ProxyConfig::new(&config.join.name)
-    };
     tracing::info!(node = config.join.name, servers = membership.servers.join(","), "this worker is part of the cluster");
     let shutdown = stop.child_token();
     let informers = Informers::new(client.clone(), shutdown.clone());
-    let mut network = tokio::task::JoinSet::new();
-    network.spawn(tricorn_proxy::run(proxy, informers.clone(), shutdown.clone()));
+    let mut tasks = tokio::task::JoinSet::new();
+    let dns_address = dns.as_ref().map(|dns| dns.address.ip());
+    let shared = network::Shared { config, membership, node_addresses, dns_address, informers: &informers, shutdown: &shutdown };
+    let network = Network::start(shared, &mut tasks)?;
     if let Some(dns) = dns {
         let (recorder, recording) = Recorder::new(client.clone(), "cluster-dns", &config.join.name, shutdown.clone());
         let serving = tricorn_dns::run(dns, informers.clone(), client, recorder, shutdown.clone());
-        network.spawn(recording);
-        network.spawn(async {
+        tasks.spawn(recording);
+        tasks.spawn(async {
             if let Err(error) = serving.await {
                 tracing::error!(%error, "the DNS server failed; pods on this node cannot resolve names");
             }
         });
     }
-    let ran = Kubelet::run(kubelet, node, stop).await;
+    let ran = Kubelet::run(kubelet, node, Arc::new(network), stop).await;
     shutdown.cancel();
-    while let Some(ended) = network.join_next().await {
-        ended.context("stop the proxy and the DNS server")?;
+    while let Some(ended) = tasks.join_next().await {
+        ended.context("stop the network and the DNS server")?;
     }
     if tokio::time::timeout(WATCH_SHUTDOWN_TIMEOUT, informers.stopped()).await.is_err() {
         tracing::warn!(
             timeout_seconds = WATCH_SHUTDOWN_TIMEOUT.as_secs(),
-            "the watches of the proxy and the DNS server did not stop in time"
+            "the watches of the network and the DNS server did not stop in time"
         );
     }
     ran.map_err(|error| anyhow!(error).context(format!("run the node {}", config.join.name)))
 }
 
-fn kubelet_config(config: &Config, membership: &AgentMembership) -> Result<KubeletConfig> {
+fn kubelet_config(config: &Config, membership: &AgentMembership, node_addresses: &[IpAddr]) -> Result<KubeletConfig> {
     // Absolute, because containerd's socket is bound under this path.
-    let root = std::path::absolute(config.join.data_dir.join("agent")).context("find the data directory")?;
+    let root = std::path::absolute(config.agent_dir()).context("find the data directory")?;
     let absolute = |path: &Path| std::path::absolute(path).with_context(|| format!("find {}", path.display()));
-    let mut kubelet = KubeletConfig::new(&config.join.name, config.join.node_ip, &root);
+    let node_ip = *node_addresses.first().context("the node has no address: set --node-ip")?;
+    let mut kubelet = KubeletConfig::new(&config.join.name, node_ip, &root);
+    kubelet.secondary_node_ip = node_addresses.get(1).copied();
     kubelet.pod_logs_dir = absolute(&config.pod_logs_dir)?;
     kubelet.images_dir = absolute(&config.images_dir)?;
     kubelet.local_storage_dir = absolute(&config.local_storage_dir)?;
@@ -129,13 +153,13 @@ fn kubelet_config(config: &Config, membership: &AgentMembership) -> Result<Kubel
     kubelet.allowed_unsafe_sysctls = config.allowed_unsafe_sysctls.clone();
     kubelet.cluster_dns = membership.settings.cluster_dns.parse().context("parse the cluster DNS address")?;
     kubelet.cluster_domain = membership.settings.cluster_domain.clone();
-    kubelet.cluster_cidr = membership.settings.cluster_cidr.clone();
+    kubelet.primary_pod_family = IpFamily::of(membership.settings.pod_ranges()?.first().map_or(node_ip, |range| range.addr()));
     kubelet.tls_cert = membership.pki.join("kubelet.crt");
     kubelet.tls_key = membership.pki.join("kubelet.key");
     kubelet.client_ca = membership.pki.join("ca.crt");
     kubelet.containerd = config.containerd.clone();
     kubelet.runc = config.runc.clone();
-    kubelet.cni_bin_dir = config.cni_bin_dir.clone();
+    configure_cni(&mut kubelet, config, !membership.disabled.contains(&Addon::Network))?;
     kubelet.node_labels = config.labels.clone();
     kubelet.taints = config.taints.clone();
     kubelet.max_pods = config.max_pods;
@@ -144,4 +168,22 @@ fn kubelet_config(config: &Config, membership: &AgentMembership) -> Result<Kubel
         kubelet.cgroup_parent.clone_from(root);
     }
     Ok(kubelet)
+}
+
+/// Points the kubelet to the built-in pod network, or to another CNI plugin.
+fn configure_cni(kubelet: &mut KubeletConfig, config: &Config, is_built_in: bool) -> Result<()> {
+    let directory = |given: &Option<PathBuf>, default| std::path::absolute(given.as_deref().unwrap_or(Path::new(default)));
+    kubelet.uses_pod_cidr = is_built_in;
+    kubelet.cni_bin_dir = directory(&config.cni_bin_dir, if is_built_in { PACKAGED_CNI_BIN_DIR } else { STANDARD_CNI_BIN_DIR })?;
+    if !is_built_in {
+        kubelet.cni_conf_dir = directory(&config.cni_conf_dir, STANDARD_CNI_CONF_DIR)?;
+    } else if config.cni_conf_dir.is_some() {
+        bail!("--cni-conf-dir is for another CNI plugin: start the servers with --disable network, or remove the flag");
+    } else if !kubelet.cni_bin_dir.join("bridge").is_file() {
+        bail!(
+            "{} has no CNI plugins: on Debian or Ubuntu run `apt-get install containernetworking-plugins`, or set --cni-bin-dir",
+            kubelet.cni_bin_dir.display()
+        );
+    }
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! The settings of the agent's DNS server.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -20,11 +20,10 @@ const CAPACITY: usize = 1024;
 const FIXED_DEFAULT_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 43, 0, 10));
 
 /// The settings of the DNS server. None if the cluster DNS address is that of a DNS server outside the cluster.
-pub fn config(agent: &Config, settings: &NetworkSettings) -> Result<Option<DnsConfig>> {
+pub fn config(agent: &Config, settings: &NetworkSettings, node_addresses: &[IpAddr]) -> Result<Option<DnsConfig>> {
     let address: IpAddr = settings.cluster_dns.parse().context("read the cluster DNS address")?;
-    let pods: IpNet = settings.cluster_cidr.parse().context("read the pod address range")?;
-    let services: IpNet = settings.service_cidr.parse().context("read the Service address range")?;
-    if !may_claim(address, pods, services) {
+    let (pods, services) = (settings.pod_ranges()?, settings.service_ranges()?);
+    if !may_claim(address, &pods, &services) {
         tracing::info!(%address, "the cluster DNS address is outside the Service range: the built-in DNS server is off");
         return Ok(None);
     }
@@ -34,12 +33,13 @@ pub fn config(agent: &Config, settings: &NetworkSettings) -> Result<Option<DnsCo
         let listed = ResolvConf::read(&path).map_err(std::io::Error::other)?.nameservers;
         Ok(listed.iter().filter_map(|server| Some(SocketAddr::new(server.parse().ok()?, PORT))).collect())
     };
+    // A process on this node that does not choose its source address sends from the DNS address.
+    let own = [address, Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
     Ok(Some(DnsConfig {
         address: SocketAddr::new(address, PORT),
         domain: settings.cluster_domain.clone(),
-        cluster_ranges: vec![pods, services],
-        // A process on this node that does not choose its source address sends from the DNS address.
-        clients: vec![pods, address.into(), agent.join.node_ip.into(), IpAddr::from(Ipv4Addr::LOCALHOST).into()],
+        cluster_ranges: [pods.as_slice(), &services].concat(),
+        clients: pods.iter().copied().chain(node_addresses.iter().chain(&own).map(|address| IpNet::from(*address))).collect(),
         nameservers: Arc::new(nameservers),
         checkpoint: agent.join.data_dir.join("dns.json"),
         capacity: open_files::connection_limit(CAPACITY, 2),
@@ -47,8 +47,9 @@ pub fn config(agent: &Config, settings: &NetworkSettings) -> Result<Option<DnsCo
 }
 
 /// Whether the node may assign `address` to itself. Doing so would cut it off from an outside machine with that address.
-fn may_claim(address: IpAddr, pods: IpNet, services: IpNet) -> bool {
-    services.contains(&address) || (address == FIXED_DEFAULT_ADDRESS && !pods.contains(&address))
+fn may_claim(address: IpAddr, pods: &[IpNet], services: &[IpNet]) -> bool {
+    let is_in = |ranges: &[IpNet]| ranges.iter().any(|range| range.contains(&address));
+    is_in(services) || (address == FIXED_DEFAULT_ADDRESS && !is_in(pods))
 }
 
 #[cfg(test)]
@@ -64,7 +65,11 @@ mod tests {
             ("192.168.1.1", "10.42.0.0/16", "10.43.0.0/16", false),
             ("fd00::53", "10.42.0.0/16", "10.43.0.0/16", false),
         ] {
-            assert_eq!(may_claim(address.parse().unwrap(), pods.parse().unwrap(), services.parse().unwrap()), expected, "{address} {pods}");
+            assert_eq!(
+                may_claim(address.parse().unwrap(), &[pods.parse().unwrap()], &[services.parse().unwrap()]),
+                expected,
+                "{address} {pods}"
+            );
         }
     }
 }

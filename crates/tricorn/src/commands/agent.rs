@@ -1,12 +1,13 @@
 //! `tricorn agent`.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::Taint;
 use tricorn_cluster::join::{AgentJoinConfig, TokenSource};
+use tricorn_meta::IpFamily;
 
 use crate::agent;
 use crate::logging::LogFlags;
@@ -15,7 +16,7 @@ use crate::process::signals;
 
 /// Run a worker node
 ///
-/// It runs a kubelet with its own containerd, the Service proxy and cluster DNS. It keeps a list of all servers, and fails over between
+/// It runs a kubelet with its own containerd, the pod network, the Service proxy and cluster DNS. It keeps a list of all servers, and fails over between
 /// them.
 #[derive(clap::Args)]
 #[command(
@@ -37,9 +38,9 @@ pub struct Args {
     /// Data directory
     #[arg(long, env = "TRICORN_DATA_DIR", default_value = "/var/lib/tricorn")]
     data_dir: PathBuf,
-    /// The node's IP address [default: the source address of the default route]
-    #[arg(long, env = "TRICORN_NODE_IP")]
-    node_ip: Option<IpAddr>,
+    /// The node's IP address, or one of each family with the primary one first [default: the source addresses of the default routes]
+    #[arg(long, env = "TRICORN_NODE_IP", value_delimiter = ',', value_parser = |text: &str| text.trim().parse::<IpAddr>())]
+    node_ip: Vec<IpAddr>,
     /// Directory of image archives to import at every start [default: images in the data directory]
     #[arg(long, env = "TRICORN_IMAGES_DIR")]
     images_dir: Option<PathBuf>,
@@ -77,9 +78,19 @@ pub struct Args {
     /// Path of runc [default: found on PATH]
     #[arg(long, env = "TRICORN_RUNC")]
     runc: Option<PathBuf>,
-    /// Directory of the CNI plugins
-    #[arg(long, env = "TRICORN_CNI_BIN_DIR", default_value = "/usr/lib/cni")]
-    cni_bin_dir: PathBuf,
+    /// Directory of the CNI plugins [default: /usr/lib/cni, or /opt/cni/bin if the servers have --disable network]
+    #[arg(long, env = "TRICORN_CNI_BIN_DIR")]
+    cni_bin_dir: Option<PathBuf>,
+    /// Directory of another CNI plugin's configuration, if the servers have --disable network [default: /etc/cni/net.d]
+    #[arg(long, env = "TRICORN_CNI_CONF_DIR")]
+    cni_conf_dir: Option<PathBuf>,
+    /// MTU of new pods [default: that of the node's link, less the VXLAN header]
+    #[arg(long, env = "TRICORN_POD_MTU", value_name = "BYTES", value_parser = clap::value_parser!(u32).range(576..=65535))]
+    pod_mtu: Option<u32>,
+    /// Where the metrics of the proxy and of NetworkPolicy are served, without authentication [default: 127.0.0.1:10249, or port 10247 if
+    /// the servers have --disable proxy]
+    #[arg(long, env = "TRICORN_METRICS_BIND_ADDRESS", value_name = "ADDRESS:PORT")]
+    metrics_bind_address: Option<SocketAddr>,
     #[command(flatten)]
     log: LogFlags,
 }
@@ -96,12 +107,6 @@ impl Args {
         if name.is_empty() {
             bail!("this machine has no host name: set --name");
         }
-        if !self.cni_bin_dir.join("bridge").is_file() {
-            bail!(
-                "{} has no CNI plugins: on Debian or Ubuntu run `apt-get install containernetworking-plugins`, or set --cni-bin-dir",
-                self.cni_bin_dir.display()
-            );
-        }
         // Validate it here: the kubelet reads it only after joining, which may wait a long time for a server.
         tricorn_kubelet::images::registries::Registries::load(self.private_registry.as_deref())?;
         let data_dir = std::path::absolute(&self.data_dir)?;
@@ -110,7 +115,7 @@ impl Args {
             local_storage_dir: self.local_storage_dir.unwrap_or_else(|| data_dir.join("storage")),
             join: AgentJoinConfig {
                 name,
-                node_ip: self.node_ip.map_or_else(|| default_route_address("--node-ip"), Ok)?,
+                node_ips: node_ips(self.node_ip)?,
                 data_dir,
                 servers: self.server,
                 token: TokenSource { token: self.token, file: self.token_file },
@@ -126,8 +131,21 @@ impl Args {
             containerd: find_program(self.containerd, "containerd")?,
             runc: find_program(self.runc, "runc")?,
             cni_bin_dir: self.cni_bin_dir,
+            cni_conf_dir: self.cni_conf_dir,
+            pod_mtu: self.pod_mtu,
+            metrics_address: self.metrics_bind_address,
         };
         Box::pin(agent::run(config, stop)).await
+    }
+}
+
+/// The given addresses, or else the one of the default route.
+fn node_ips(given: Vec<IpAddr>) -> Result<Vec<IpAddr>> {
+    match given[..] {
+        [] => Ok(vec![default_route_address("--node-ip")?]),
+        [_] => Ok(given),
+        [first, second] if IpFamily::of(first) != IpFamily::of(second) => Ok(given),
+        _ => bail!("--node-ip: expected one address, or one IPv4 and one IPv6 address"),
     }
 }
 
@@ -167,6 +185,13 @@ fn parse_taint(text: &str) -> Result<Taint> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_has_at_most_one_address_of_each_family() {
+        let is_good = |list: &str| node_ips(list.split(',').map(|address| address.parse().unwrap()).collect()).is_ok();
+        assert_eq!(["192.0.2.1", "fd00::1,192.0.2.1"].map(is_good), [true; 2]);
+        assert_eq!(["192.0.2.1,192.0.2.2", "192.0.2.1,fd00::1,fd00::2"].map(is_good), [false; 2]);
+    }
 
     #[test]
     fn labels_and_taints_are_parsed_and_validated() {
