@@ -8,6 +8,7 @@ mod cluster;
 mod conformance;
 mod etcd;
 mod kubectl;
+mod network;
 mod operator;
 mod released;
 mod workloads;

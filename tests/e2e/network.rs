@@ -1,0 +1,1 @@
+//! The network: pods across subnets, Services, load balancers, policies and IPv6.
