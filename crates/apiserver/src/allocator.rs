@@ -5,6 +5,7 @@
 
 mod allocations;
 mod default_range;
+mod families;
 mod ports;
 mod ranges;
 mod release;
@@ -14,13 +15,15 @@ use crate::handlers::Target;
 use crate::object_meta;
 use crate::storage::Storage;
 use allocations::Allocation;
+use ipnet::IpNet;
 use rand::RngExt;
-use ranges::candidates;
+use ranges::{ReadyRange, candidates};
 use serde_json::{Value, json};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::Arc;
-use tricorn_meta::{FieldError, FieldPath, ServiceAddresses, Status};
+use tricorn_meta::json::list;
+use tricorn_meta::{FieldError, FieldPath, IpFamily, ServiceAddresses, Status};
 use tricorn_registry::{ExtraOps, StoredResource, WriteOptions};
 
 pub(crate) use allocations::HeldAllocations;
@@ -32,9 +35,8 @@ const OWNER_LABEL: &str = "tricorn.dev/service-uid";
 
 /// The settings of the allocator. The fields are those of `ApiServerConfig`.
 pub(crate) struct AllocatorConfig {
-    pub service_network: Ipv4Addr,
-    pub service_prefix_bits: u8,
-    pub cluster_dns: Option<Ipv4Addr>,
+    pub service_ranges: Vec<IpNet>,
+    pub cluster_dns: Option<IpAddr>,
     pub reserve_cluster_dns: bool,
 }
 
@@ -49,8 +51,8 @@ pub(crate) struct ServiceWrite<'a> {
 pub(crate) struct ServiceAllocator {
     storage: Arc<Storage>,
     config: AllocatorConfig,
-    /// The configured Service range.
-    block: ServiceAddresses,
+    /// The configured Service ranges, primary first.
+    blocks: Vec<ServiceAddresses>,
     /// The ServiceCIDRs.
     ranges: StoredResource,
     addresses: StoredResource,
@@ -60,7 +62,7 @@ pub(crate) struct ServiceAllocator {
 impl ServiceAllocator {
     pub(crate) fn new(storage: Arc<Storage>, config: AllocatorConfig) -> Self {
         Self {
-            block: ServiceAddresses::new(config.service_network, config.service_prefix_bits),
+            blocks: config.service_ranges.iter().map(|range| ServiceAddresses::new(range.addr(), range.prefix_len())).collect(),
             storage,
             config,
             ranges: StoredResource::builtin("networking.k8s.io", "servicecidrs", false),
@@ -69,9 +71,9 @@ impl ServiceAllocator {
         }
     }
 
-    /// The first address of the configured range, which belongs to the `kubernetes` Service.
-    pub(crate) fn first(&self) -> Ipv4Addr {
-        self.block.first()
+    /// The first address of the primary range, which belongs to the `kubernetes` Service.
+    pub(crate) fn first(&self) -> Option<IpAddr> {
+        self.blocks.first()?.get(0)
     }
 
     /// The allocations that a Service's spec refers to.
@@ -88,7 +90,7 @@ pub(crate) async fn repair(allocator: Arc<ServiceAllocator>) {
 }
 
 /// Yields each of `numbers` once. The first `reserved` are meant for explicit requests and come last. Both parts start at a random offset.
-fn random_order(numbers: Range<u32>, reserved: u32) -> impl Iterator<Item = u32> {
+fn random_order(numbers: Range<u128>, reserved: u128) -> impl Iterator<Item = u128> {
     let middle = numbers.start + reserved;
     let parts = [middle..numbers.end, numbers.start..middle].into_iter().filter(|part| !part.is_empty());
     parts.flat_map(|part| {
@@ -102,7 +104,7 @@ fn is_service(target: Target<'_>) -> bool {
 }
 
 impl ServiceAllocator {
-    /// Fills in the cluster IP and node ports that a Service needs and lacks. Does nothing for other resources.
+    /// Fills in the IP families, cluster IPs and node ports that a Service needs and lacks. Does nothing for other resources.
     ///
     /// Allocations in `held` from an earlier attempt are reused. New ones are added to `held` even if this fails; the caller releases them
     /// once it knows the request's outcome.
@@ -124,48 +126,60 @@ impl ServiceAllocator {
         held.begin(uid, old.map(|old| self.of(old)).unwrap_or_default());
         service_spec::carry_over(old, new);
         // Boxed, to keep the future small for writes of all other kinds.
-        Box::pin(self.allocate_address(write, old, new, held)).await?;
+        Box::pin(self.allocate_addresses(write, old, new, held)).await?;
         Box::pin(self.allocate_ports(write, old, new, held)).await
     }
 
-    async fn allocate_address(
+    async fn allocate_addresses(
         &self,
         write: ServiceWrite<'_>,
         old: Option<&Value>,
         new: &mut Value,
         held: &mut HeldAllocations,
     ) -> Result<(), Status> {
-        // Validation rejects an inconsistent spec.
-        if !service_spec::needs_address(new) || service_spec::has_inconsistent_addresses(old, new) {
+        if !service_spec::needs_address(new) || old.is_some_and(|old| families::are_unchanged(old, new)) {
             return Ok(());
         }
-        let unconfigured = service_spec::unconfigured(new);
-        if !unconfigured.is_empty() && old.is_none_or(|old| service_spec::unconfigured(old) != unconfigured) {
-            return Err(Status::invalid("", "Service", write.target.name, unconfigured));
-        }
-        let wanted = new["spec"]["clusterIP"].as_str().unwrap_or_default().to_owned();
-        if wanted.is_empty() {
-            let address = self.random_address(write, new, held).await?;
-            service_spec::set_address(new, &address);
+        let configured: Vec<IpFamily> = self.blocks.iter().map(ServiceAddresses::family).collect();
+        families::resolve(&configured, old, new).map_err(|errors| Status::invalid("", "Service", write.target.name, errors))?;
+        if new["spec"]["clusterIP"] == "None" {
             return Ok(());
         }
-        if wanted.parse::<std::net::IpAddr>().is_ok() && old.is_none_or(|old| old["spec"]["clusterIP"] != wanted.as_str()) {
-            self.take_address(write, new, &wanted, held).await?;
+        if old.is_some_and(|old| old["spec"]["clusterIP"] == "None") {
+            // Validation refuses an address for a Service that was headless.
+            return Ok(());
         }
-        service_spec::set_address(new, &wanted);
+        let mut addresses = list(new, "spec.clusterIPs").to_vec();
+        // Validation refuses a change of the addresses that the Service has already.
+        let kept = old.map_or(0, |old| service_spec::used_addresses(old).len());
+        for (index, family) in families::listed(new).into_iter().enumerate().skip(kept) {
+            match addresses.get(index) {
+                Some(wanted) => self.take_address(write, new, wanted.as_str().unwrap_or_default(), held).await?,
+                None => addresses.push(self.random_address(write, new, family, held).await?.into()),
+            }
+        }
+        new["spec"]["clusterIP"] = addresses.first().cloned().unwrap_or_default();
+        new["spec"]["clusterIPs"] = addresses.into();
         Ok(())
     }
 
-    async fn random_address(&self, write: ServiceWrite<'_>, new: &Value, held: &mut HeldAllocations) -> Result<String, Status> {
+    async fn random_address(
+        &self,
+        write: ServiceWrite<'_>,
+        new: &Value,
+        family: IpFamily,
+        held: &mut HeldAllocations,
+    ) -> Result<String, Status> {
         let addresses = &self.addresses;
-        if let Some(spare) = held.spare(addresses, |_| false) {
+        if let Some(spare) = held.spare(addresses, |address| families::family_of(address) != family) {
             return Ok(spare);
         }
         let taken = self.storage.registry.cache(addresses);
         let is_free =
-            |address: &Ipv4Addr| Some(*address) != self.config.cluster_dns && taken.get(&addresses.key("", &address.to_string())).is_none();
+            |address: &IpAddr| Some(*address) != self.config.cluster_dns && taken.get(&addresses.key("", &address.to_string())).is_none();
+        let find_free = |range: &ReadyRange| if range.block.family() == family { candidates(&range.block).find(is_free) } else { None };
         for _ in 0..MAX_RANDOM_ATTEMPTS {
-            let Some(free) = self.find_in_ready_ranges(|range| candidates(&range.block).find(is_free)).await? else { break };
+            let Some(free) = self.find_in_ready_ranges(find_free).await? else { break };
             let free = free.to_string();
             match self.take_address(write, new, &free, held).await {
                 Ok(()) => return Ok(free),
@@ -180,11 +194,10 @@ impl ServiceAllocator {
     async fn take_address(&self, write: ServiceWrite<'_>, new: &Value, wanted: &str, held: &mut HeldAllocations) -> Result<(), Status> {
         let target = write.target;
         let invalid = |why: &str| {
-            let error =
-                FieldError::invalid(&FieldPath::new("spec.clusterIPs"), json!([wanted]), format!("failed to allocate IP {wanted}: {why}"));
-            Status::invalid("", "Service", target.name, vec![error])
+            let (path, detail) = (FieldPath::new("spec.clusterIPs"), format!("failed to allocate IP {wanted}: {why}"));
+            Status::invalid("", "Service", target.name, vec![FieldError::invalid(&path, new["spec"]["clusterIPs"].clone(), detail)])
         };
-        let Ok(address) = wanted.parse::<Ipv4Addr>() else { return Err(invalid("not a valid IPv4 address")) };
+        let Ok(address) = wanted.parse::<IpAddr>() else { return Err(invalid("not a valid IP address")) };
         if self.config.reserve_cluster_dns && Some(address) == self.config.cluster_dns && target.namespace != "kube-system" {
             return Err(invalid(
                 "it is the cluster DNS address: create the Service in kube-system, or start the servers with --disable dns",
@@ -194,8 +207,10 @@ impl ServiceAllocator {
             let condition = self.find_in_ready_ranges(|range| range.block.contains(address).then(|| range.condition(&self.ranges))).await?;
             condition.ok_or_else(|| invalid("the provided network does not match the current range"))
         };
-        let object = ip_address(target.namespace, target.name, object_meta::text(new, "uid"), wanted);
-        match self.take(write, &self.addresses, wanted, object, held, range_is_ready).await {
+        // An IPv6 address has several spellings, and must have one name.
+        let name = address.to_string();
+        let object = ip_address(target.namespace, target.name, object_meta::text(new, "uid"), &name);
+        match self.take(write, &self.addresses, &name, object, held, range_is_ready).await {
             Err(err) if err.is_already_exists() => Err(invalid("provided IP is already allocated")),
             other => other,
         }
@@ -235,7 +250,7 @@ fn ip_address(namespace: &str, name: &str, uid: &str, address: &str) -> Value {
         "metadata": {
             "name": address, "uid": object_meta::uid(), "creationTimestamp": object_meta::now().rfc3339(),
             "labels": {
-                "ipaddress.kubernetes.io/ip-family": "IPv4", "ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io",
+                "ipaddress.kubernetes.io/ip-family": families::family_of(address).as_str(), "ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io",
                 OWNER_LABEL: uid,
             },
         },

@@ -25,7 +25,7 @@ use crate::storage::Storage;
 use crate::tasks::Tasks;
 use futures::future::join_all;
 use serde_json::Value;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -51,8 +51,8 @@ pub(crate) struct BootstrapConfig {
     pub name: String,
     pub advertise_address: IpAddr,
     pub advertise_port: u16,
-    /// The cluster IP of the `kubernetes` Service.
-    pub service_address: Ipv4Addr,
+    /// The cluster IP of the `kubernetes` Service. `None` if the primary Service range has no addresses.
+    pub service_address: Option<IpAddr>,
     /// The ConfigMap that tells aggregated servers how to authenticate requests.
     pub extension_authentication: Option<Value>,
     pub runtime_config: RuntimeConfig,

@@ -73,10 +73,10 @@ impl Server {
             configured: config.authentication.clone(),
             authorizes_all: config.authorizers.allows_all(),
         });
-        let ApiServerConfig { service_network, service_prefix_bits, cluster_dns, reserve_cluster_dns, .. } = config;
+        let ApiServerConfig { cluster_dns, reserve_cluster_dns, .. } = config;
         let allocator = ServiceAllocator::new(
             storage.clone(),
-            AllocatorConfig { service_network, service_prefix_bits, cluster_dns, reserve_cluster_dns },
+            AllocatorConfig { service_ranges: config.service_ranges.clone(), cluster_dns, reserve_cluster_dns },
         );
         let bootstrap = BootstrapConfig {
             name: config.name.clone(),

@@ -26,6 +26,14 @@ impl IpFamily {
         Self::ALL.into_iter().find(|family| family.as_str() == name)
     }
 
+    /// The other family.
+    pub fn other(self) -> Self {
+        match self {
+            Self::V4 => Self::V6,
+            Self::V6 => Self::V4,
+        }
+    }
+
     /// Its name in the API.
     pub fn as_str(self) -> &'static str {
         match self {

@@ -47,6 +47,7 @@ pub use crate::validation::metadata::MAX_ANNOTATIONS_BYTES;
 pub use crd::{crd_rule_errors, is_protected_group};
 pub use devices::{ADMIN_ACCESS_LABEL, admin_access_error};
 pub use pod::qos_class;
+pub use service::validate_service_addresses;
 pub use strategy::{
     has_generation, has_status, prepare_for_create, prepare_for_update, set_timestamps, translate_input, update_generation,
 };

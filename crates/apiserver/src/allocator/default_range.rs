@@ -6,7 +6,8 @@ use crate::object_meta;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-use tricorn_meta::Status;
+use tricorn_meta::json::list;
+use tricorn_meta::{ServiceAddresses, Status};
 use tricorn_registry::{Object, StoredResource, WriteOptions};
 
 /// The delay before a failed attempt is retried.
@@ -45,8 +46,9 @@ pub(super) async fn maintain(allocator: Arc<ServiceAllocator>) {
 pub(super) async fn reconcile(allocator: &ServiceAllocator, found: Option<&Object>, warned: &mut bool) -> Result<(), Status> {
     let wanted = default_range(&allocator.config);
     let Some(found) = found else { return create(allocator, wanted).await };
-    let (has, wants) = (blocks(found.value()), blocks(&wanted));
-    if has != wants && !*warned && !object_meta::is_terminating(found.value()) {
+    let stored = list(found.value(), "spec.cidrs").iter().filter_map(|cidr| ServiceAddresses::parse(cidr.as_str()?));
+    if stored.collect::<Vec<_>>() != allocator.blocks && !*warned && !object_meta::is_terminating(found.value()) {
+        let (has, wants) = (blocks(found.value()), blocks(&wanted));
         emit_event(allocator, found, &format!("The default ServiceCIDR {has} does not match the controller flag configurations {wants}"))
             .await?;
         *warned = true;
@@ -56,13 +58,14 @@ pub(super) async fn reconcile(allocator: &ServiceAllocator, found: Option<&Objec
 
 /// The default ServiceCIDR. It is created as `Ready`, so that the first Services need not wait for a controller.
 fn default_range(config: &AllocatorConfig) -> Value {
+    let cidrs: Vec<String> = config.service_ranges.iter().map(ToString::to_string).collect();
     let ready = json!({
         "type": "Ready", "status": "True", "reason": "", "message": "Kubernetes default Service CIDR is ready",
         "lastTransitionTime": object_meta::now().rfc3339(),
     });
     json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR", "metadata": {"name": DEFAULT},
-        "spec": {"cidrs": [format!("{}/{}", config.service_network, config.service_prefix_bits)]},
+        "spec": {"cidrs": cidrs},
         "status": {"conditions": [ready]},
     })
 }

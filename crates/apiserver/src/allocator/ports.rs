@@ -10,9 +10,9 @@ use tricorn_meta::{FieldError, FieldPath, Status};
 use tricorn_registry::{ExtraOps, Freshness};
 
 /// The node port range.
-const PORTS: RangeInclusive<u32> = 30000..=32767;
+const PORTS: RangeInclusive<u128> = 30000..=32767;
 /// The lowest ports are meant for explicit requests. They are assigned at random only when all others are taken.
-const STATIC_PORTS: u32 = 86;
+const STATIC_PORTS: u128 = 86;
 
 impl ServiceAllocator {
     pub(super) async fn allocate_ports(
@@ -96,7 +96,7 @@ impl ServiceAllocator {
     ) -> Result<(), Status> {
         let target = write.target;
         let invalid = |detail: &str| Status::invalid("", "Service", target.name, vec![FieldError::invalid(path, port, detail)]);
-        if !u32::try_from(port).is_ok_and(|port| PORTS.contains(&port)) {
+        if !u128::try_from(port).is_ok_and(|port| PORTS.contains(&port)) {
             return Err(invalid(&format!(
                 "provided port is not in the valid range. The range of valid ports is {}-{}",
                 PORTS.start(),
@@ -130,7 +130,8 @@ impl ServiceAllocator {
                 // Bring the cache up to date, so that released ports look free.
                 self.storage.list_all(ports, Freshness::Latest).await?;
             }
-            for port in random_order(*PORTS.start()..*PORTS.end() + 1, STATIC_PORTS).map(i64::from).filter(is_free) {
+            let all = random_order(*PORTS.start()..*PORTS.end() + 1, STATIC_PORTS).filter_map(|port| i64::try_from(port).ok());
+            for port in all.filter(is_free) {
                 match self.take_node_port(write, service, port, held).await {
                     Ok(()) => return Ok(port),
                     Err(err) if err.is_already_exists() => {}

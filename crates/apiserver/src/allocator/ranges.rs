@@ -3,7 +3,7 @@
 use super::{ServiceAllocator, random_order};
 use crate::object_meta;
 use serde_json::Value;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use tricorn_meta::{ServiceAddresses, Status};
 use tricorn_registry::{ExtraOps, Freshness, Object, StoredResource};
@@ -11,15 +11,14 @@ use tricorn_registry::{ExtraOps, Freshness, Object, StoredResource};
 /// The name of the default ServiceCIDR.
 pub(super) const DEFAULT: &str = "kubernetes";
 /// A sixteenth of each range, within these bounds, is meant for explicit requests. A range no larger than the minimum reserves nothing.
-const MIN_STATIC_ADDRESSES: u32 = 16;
-const MAX_STATIC_ADDRESSES: u32 = 256;
+const MIN_STATIC_ADDRESSES: u128 = 16;
+const MAX_STATIC_ADDRESSES: u128 = 256;
 
-/// All addresses of a range, in the order in which they are assigned at random.
-pub(super) fn candidates(block: &ServiceAddresses) -> impl Iterator<Item = Ipv4Addr> {
-    let numbers = block.range();
-    let size = numbers.end.saturating_sub(numbers.start).saturating_add(2);
-    let reserved = if size <= MIN_STATIC_ADDRESSES { 0 } else { (size / 16).clamp(MIN_STATIC_ADDRESSES, MAX_STATIC_ADDRESSES) };
-    random_order(numbers, reserved).map(Ipv4Addr::from_bits)
+/// All addresses of a range, in the order in which they are assigned at random. The iterator is lazy, so a range can have any size.
+pub(super) fn candidates(block: &ServiceAddresses) -> impl Iterator<Item = IpAddr> {
+    let count = block.count();
+    let reserved = if count <= MIN_STATIC_ADDRESSES { 0 } else { count.div_ceil(16).clamp(MIN_STATIC_ADDRESSES, MAX_STATIC_ADDRESSES) };
+    random_order(0..count, reserved).filter_map(|index| block.get(index))
 }
 
 /// A CIDR that addresses may be allocated from, with the cached ServiceCIDR that lists it.
@@ -48,7 +47,7 @@ impl ServiceAllocator {
         let mut ready: Vec<ReadyRange> = ready.collect();
         // The first Services may be created before the default ServiceCIDR is.
         if !ranges.iter().any(|range| range.name() == DEFAULT) {
-            ready.push(ReadyRange { block: self.block.clone(), name: DEFAULT.to_owned(), revision: 0 });
+            ready.extend(self.blocks.iter().map(|block| ReadyRange { block: block.clone(), name: DEFAULT.to_owned(), revision: 0 }));
         }
         ready
     }
@@ -94,14 +93,17 @@ mod tests {
             ("10.1.2.4/31", 0, 0),
             ("10.1.2.4/32", 0, 0),
             ("255.255.255.255/32", 0, 0),
+            ("fd00::/112", 65535, 256),
+            ("fd00::/123", 31, 16),
+            ("fd00::/124", 15, 0),
         ] {
             let block = ServiceAddresses::parse(cidr).unwrap();
-            let mut given: Vec<u32> = candidates(&block).map(Ipv4Addr::to_bits).collect();
+            let mut given: Vec<IpAddr> = candidates(&block).collect();
             assert_eq!(given.len(), count, "{cidr}");
             let (early, late) = given.split_at(count - reserved);
             assert!(late.iter().max() <= early.iter().min(), "{cidr}");
             given.sort_unstable();
-            assert_eq!(given, block.range().collect::<Vec<_>>(), "{cidr}");
+            assert_eq!(given, (0..block.count()).filter_map(|index| block.get(index)).collect::<Vec<_>>(), "{cidr}");
         }
     }
 }

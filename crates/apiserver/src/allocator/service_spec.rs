@@ -1,8 +1,9 @@
 //! Pure functions on a Service's spec: which addresses and ports it needs and uses.
 
-use serde_json::{Value, json};
+use std::net::IpAddr;
+
+use serde_json::Value;
 use tricorn_meta::json::{list, text};
-use tricorn_meta::{FieldError, FieldPath};
 
 pub(super) fn kind(service: &Value) -> &str {
     service["spec"]["type"].as_str().unwrap_or("ClusterIP")
@@ -25,45 +26,6 @@ pub(super) fn needs_ports(service: &Value) -> bool {
 /// Whether it needs a `healthCheckNodePort`.
 pub(super) fn needs_health_port(service: &Value) -> bool {
     kind(service) == "LoadBalancer" && service["spec"]["externalTrafficPolicy"] == "Local"
-}
-
-/// Errors for what an IPv4-only cluster cannot provide. A headless Service without a selector is exempt.
-pub(super) fn unconfigured(service: &Value) -> Vec<FieldError> {
-    let spec = &service["spec"];
-    if spec["clusterIP"] == "None" && spec["selector"].is_null() {
-        return Vec::new();
-    }
-    let families = spec["ipFamilies"].as_array().into_iter().flatten().enumerate().filter(|(_, family)| *family == "IPv6");
-    let refused = |(at, _)| FieldError::invalid(&FieldPath::new("spec.ipFamilies").index(at), "IPv6", "not configured on this cluster");
-    let mut errors: Vec<FieldError> = families.map(refused).collect();
-    let mut addresses = spec["clusterIPs"].as_array().into_iter().flatten();
-    if let Some(at) = addresses.position(|address| address.as_str().is_some_and(|text| text.parse::<std::net::Ipv6Addr>().is_ok())) {
-        let path = FieldPath::new("spec.clusterIPs").index(at);
-        errors.push(FieldError::invalid(&path, spec["clusterIPs"].clone(), "IPv6 is not configured on this cluster"));
-    }
-    if spec["ipFamilyPolicy"] == "RequireDualStack" {
-        let words = "this cluster is not configured for dual-stack services";
-        errors.push(FieldError::invalid(&FieldPath::new("spec.ipFamilyPolicy"), "RequireDualStack", words));
-    }
-    errors
-}
-
-/// Whether the client set `clusterIPs` to a list that does not start with `clusterIP`.
-pub(super) fn has_inconsistent_addresses(old: Option<&Value>, new: &Value) -> bool {
-    let listed = &new["spec"]["clusterIPs"];
-    listed.get(0).is_some_and(|first| *first != new["spec"]["clusterIP"]) && old.is_none_or(|old| old["spec"]["clusterIPs"] != *listed)
-}
-
-/// Sets the cluster IP and the fields that depend on it.
-pub(super) fn set_address(service: &mut Value, address: &str) {
-    service["spec"]["clusterIP"] = address.into();
-    service["spec"]["clusterIPs"] = json!([address]);
-    if service["spec"]["ipFamilies"].as_array().is_none_or(Vec::is_empty) {
-        service["spec"]["ipFamilies"] = json!(["IPv4"]);
-    }
-    if service["spec"]["ipFamilyPolicy"].is_null() {
-        service["spec"]["ipFamilyPolicy"] = json!("SingleStack");
-    }
 }
 
 /// The Service's ports, if any. Mutable indexing would insert a null where there are none.
@@ -129,11 +91,12 @@ fn drop_stale_fields(old: &Value, new: &mut Value) {
     }
 }
 
-/// The cluster IPs that a Service uses.
+/// The cluster IPs that a Service uses, spelled as the names of their IPAddresses.
 pub(super) fn used_addresses(service: &Value) -> Vec<String> {
     let spec = &service["spec"];
     let listed = spec["clusterIPs"].as_array().into_iter().flatten();
-    let mut all: Vec<String> = listed.chain([&spec["clusterIP"]]).filter_map(|address| address.as_str().map(str::to_owned)).collect();
+    let canonical = |address: &str| address.parse::<IpAddr>().map_or_else(|_| address.to_owned(), |parsed| parsed.to_string());
+    let mut all: Vec<String> = listed.chain([&spec["clusterIP"]]).filter_map(Value::as_str).map(canonical).collect();
     all.retain(|address| !address.is_empty() && address != "None");
     all.sort_unstable();
     all.dedup();
@@ -153,6 +116,7 @@ pub(super) fn used_ports(service: &Value) -> Vec<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn an_update_keeps_omitted_node_ports() {

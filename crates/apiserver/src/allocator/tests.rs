@@ -1,4 +1,7 @@
 #![allow(clippy::unwrap_used)]
+
+mod dual_stack;
+
 use super::release::repair_once;
 use super::*;
 use crate::context::RequestContext;
@@ -179,6 +182,7 @@ async fn a_retry_keeps_its_address() {
         for wanted in [first, second] {
             let mut new =
                 json!({"metadata": {"name": "a", "uid": "u"}, "spec": {"type": "ClusterIP", "clusterIP": wanted, "ports": [{"port": 80}]}});
+            tricorn_schema::kinds::prepare_for_update("", "Service", &mut new, &external, None);
             server.pipeline.allocator.allocate(write, Some(&external), &mut new, &mut held).await.unwrap();
             results.push(new["spec"]["clusterIP"].clone());
         }
@@ -504,7 +508,8 @@ async fn imported_addresses_are_released_with_their_services() {
 async fn the_cluster_dns_address_goes_only_to_a_system_service_that_names_it() {
     let api = TestApi::with(|config| {
         // The range has only this address and that of the Service `kubernetes`.
-        (config.service_prefix_bits, config.cluster_dns, config.reserve_cluster_dns) = (30, Some(Ipv4Addr::new(10, 43, 0, 2)), true);
+        config.service_ranges = vec!["10.43.0.0/30".parse().unwrap()];
+        (config.cluster_dns, config.reserve_cluster_dns) = (Some([10, 43, 0, 2].into()), true);
     })
     .await;
     let service = |name: &str, address: &str| json!({"metadata": {"name": name}, "spec": {"clusterIP": address, "ports": [{"port": 53}]}});

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::MissedTickBehavior;
-use tricorn_meta::Status;
+use tricorn_meta::{IpFamily, Status};
 use tricorn_registry::{Object, StoredResource, UpdateAction, WriteOptions};
 
 /// How often a server renews its announcement, and the announcement's TTL.
@@ -97,16 +97,15 @@ async fn announce_self(bootstrap: &Bootstrap, stored: &StoredResource) -> Result
 }
 
 async fn write_endpoints(bootstrap: &Bootstrap, announced: &[Arc<Object>]) -> Result<(), Status> {
+    let Some(family) = bootstrap.config.service_address.map(IpFamily::of) else { return Ok(()) };
     let mut servers: Vec<(IpAddr, i64)> = announced
         .iter()
         .filter_map(|one| Some((one.name().parse().ok()?, one.value()["spec"]["port"].as_i64().unwrap_or(6443))))
         // Loopback addresses are unreachable from pods, and invalid in endpoints.
-        .filter(|(address, _): &(IpAddr, i64)| !address.is_loopback())
+        .filter(|(address, _): &(IpAddr, i64)| !address.is_loopback() && IpFamily::of(*address) == family)
         .collect();
     servers.sort_unstable();
-    let Some(&(first, port)) = servers.first() else { return Ok(()) };
-    let family = if first.is_ipv6() { "IPv6" } else { "IPv4" };
-    servers.retain(|(address, _)| address.is_ipv6() == first.is_ipv6());
+    let Some(&(_, port)) = servers.first() else { return Ok(()) };
     let labels = json!({"endpointslice.kubernetes.io/skip-mirror": "true"});
     let addresses: Vec<Value> = servers.iter().map(|(ip, _)| json!({"ip": ip})).collect();
     let endpoints = json!({
@@ -118,7 +117,7 @@ async fn write_endpoints(bootstrap: &Bootstrap, announced: &[Arc<Object>]) -> Re
     let slice = json!({
         "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
         "metadata": {"name": "kubernetes", "namespace": "default", "labels": {"kubernetes.io/service-name": "kubernetes"}},
-        "addressType": family, "endpoints": ready, "ports": [{"name": "https", "port": port, "protocol": "TCP"}],
+        "addressType": family.as_str(), "endpoints": ready, "ports": [{"name": "https", "port": port, "protocol": "TCP"}],
     });
     ensure(bootstrap, &slice, fields(&["endpoints", "ports"])).await
 }
@@ -129,6 +128,20 @@ mod tests {
     use super::*;
     use crate::server::{ApiServer, ApiServerConfig};
     use crate::testing::{TestApi, within};
+
+    #[tokio::test]
+    async fn the_endpoints_are_the_servers_of_the_primary_family() {
+        let api = TestApi::with(|config| config.service_ranges.insert(0, "fd00:43::/112".parse().unwrap())).await;
+        let announced =
+            ["192.0.2.1", "2001:db8::1", "::1"].map(|name| Arc::new(Object::unstored(json!({"metadata": {"name": name}})).unwrap()));
+        write_endpoints(&api.server.bootstrap, &announced).await.unwrap();
+        let (_, slice) = api.get("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes", "").await;
+        assert_eq!(slice["addressType"], "IPv6");
+        assert_eq!(slice["endpoints"], json!([{"addresses": ["2001:db8::1"], "conditions": {"ready": true}}]));
+        super::super::reconcile(&api.server.bootstrap, &super::super::objects::essential(&api.server.bootstrap)).await;
+        assert_eq!(api.get("/api/v1/namespaces/default/services/kubernetes", "").await.1["spec"]["clusterIPs"], json!(["fd00:43::1"]));
+        api.stop().await;
+    }
 
     #[tokio::test]
     async fn a_server_withdraws_its_announcement_on_shutdown() {

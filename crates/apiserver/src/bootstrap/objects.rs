@@ -4,6 +4,7 @@ use super::{Bootstrap, api_services};
 use crate::flowcontrol::defaults;
 use crate::object_meta;
 use serde_json::{Value, json};
+use tricorn_meta::IpFamily;
 
 const NAMESPACES: [&str; 4] = ["kube-system", "default", "kube-public", "kube-node-lease"];
 
@@ -29,7 +30,7 @@ pub(super) fn all(bootstrap: &Bootstrap) -> Vec<Value> {
     }
     all.extend(defaults::all());
     all.extend(api_services::all(&bootstrap.storage.handlers.load()));
-    all.push(service(bootstrap));
+    all.extend(service(bootstrap));
     // Tells the cleaner of legacy tokens since when a token without a label of its last use has been unused.
     all.push(json!({
         "apiVersion": "v1", "kind": "ConfigMap", "data": {"since": object_meta::date(object_meta::now())},
@@ -42,7 +43,7 @@ pub(super) fn all(bootstrap: &Bootstrap) -> Vec<Value> {
 /// The objects that are restored continuously. `kubectl delete all --all` deletes the Service through which pods find the API, and nodes
 /// cannot renew their Leases without their namespace.
 pub(super) fn essential(bootstrap: &Bootstrap) -> Vec<Value> {
-    namespaces().into_iter().chain([service(bootstrap)]).chain(bootstrap.config.extension_authentication.clone()).collect()
+    namespaces().into_iter().chain(service(bootstrap)).chain(bootstrap.config.extension_authentication.clone()).collect()
 }
 
 fn namespaces() -> Vec<Value> {
@@ -50,14 +51,15 @@ fn namespaces() -> Vec<Value> {
 }
 
 /// The Service `kubernetes`.
-fn service(bootstrap: &Bootstrap) -> Value {
-    let address = bootstrap.config.service_address.to_string();
-    json!({
+fn service(bootstrap: &Bootstrap) -> Option<Value> {
+    let address = bootstrap.config.service_address?;
+    Some(json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {"name": "kubernetes", "namespace": "default", "labels": {"component": "apiserver", "provider": "kubernetes"}},
         "spec": {
-            "type": "ClusterIP", "clusterIP": address, "clusterIPs": [address], "sessionAffinity": "None", "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack",
+            "type": "ClusterIP", "clusterIP": address, "clusterIPs": [address], "sessionAffinity": "None", "ipFamilies": [IpFamily::of(address).as_str()],
+            "ipFamilyPolicy": "SingleStack",
             "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": bootstrap.config.advertise_port}],
         },
-    })
+    }))
 }

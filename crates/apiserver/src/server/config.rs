@@ -4,7 +4,8 @@ use crate::audit::Audit;
 use crate::auth::{Authentication, Authorizers, TokenAuthenticator};
 use crate::filters::cors::AllowedOrigin;
 use crate::handlers::RuntimeConfig;
-use std::net::{IpAddr, Ipv4Addr};
+use ipnet::IpNet;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tricorn_admission::PluginSelection;
@@ -41,16 +42,14 @@ pub struct TokenOptions {
 pub struct ApiServerConfig {
     /// Identifies this server in its cluster, across restarts. Its identity Lease is named after it.
     pub name: String,
-    /// The address at which others reach this server. It becomes an endpoint of the `kubernetes` Service.
+    /// The address at which others reach this server. It becomes an endpoint of the `kubernetes` Service if it is of the primary family.
     pub advertise_address: IpAddr,
     /// The advertised port.
     pub advertise_port: u16,
-    /// The network address of the Service range.
-    pub service_network: Ipv4Addr,
-    /// Its prefix length in bits.
-    pub service_prefix_bits: u8,
+    /// The Service ranges: one, or one of each family with the primary first.
+    pub service_ranges: Vec<IpNet>,
     /// The cluster DNS address. A Service gets it only by naming it.
-    pub cluster_dns: Option<Ipv4Addr>,
+    pub cluster_dns: Option<IpAddr>,
     /// Whether only Services in `kube-system` may name that address. One that has it replaces the built-in DNS server for all pods.
     pub reserve_cluster_dns: bool,
     /// Signs service account tokens.
@@ -117,8 +116,7 @@ impl ApiServerConfig {
             name: advertise_address.to_string(),
             advertise_address,
             advertise_port,
-            service_network: Ipv4Addr::new(10, 43, 0, 0),
-            service_prefix_bits: 16,
+            service_ranges: vec![IpNet::new_assert([10, 43, 0, 0].into(), 16)],
             cluster_dns: None,
             reserve_cluster_dns: false,
             service_account_verifier: service_account_key.verifier(vec![issuer.clone()]),

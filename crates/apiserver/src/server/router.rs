@@ -91,7 +91,7 @@ fn path(server: &Server, context: &RequestContext) -> HandlerResult {
     let path = context.info.path.as_str();
     let only_reads = matches!(context.info.verb.as_str(), "get" | "head");
     let trimmed = path.trim_end_matches('/');
-    let address = || format!("{}:{}", server.config.advertise_address, server.config.advertise_port);
+    let address = || std::net::SocketAddr::new(server.config.advertise_address, server.config.advertise_port).to_string();
     let served = Served { handlers: &server.storage.handlers.load(), aggregated: &server.aggregator.services() };
     let discover = || discovery::serve(served, &address(), context);
     match trimmed {

@@ -9,18 +9,12 @@ use tricorn_meta::{FieldError, names};
 use crate::validation::addresses::{allow_existing_legacy_addresses, cidr, ip, validate_not_special};
 use crate::validation::{ErrorList, Field, metadata};
 
-/// Derives `clusterIPs` from `clusterIP`, and defaults the IP family to IPv4, the only one that a cluster has.
+/// Derives `clusterIPs` from `clusterIP`. The IP families depend on the cluster, so the allocator defaults them.
 pub(super) fn prepare(service: &mut Value) {
-    let (kind, address) = (text(service, "spec.type").to_owned(), text(service, "spec.clusterIP").to_owned());
-    let Some(spec) = service.get_mut("spec").and_then(Value::as_object_mut) else { return };
-    if !address.is_empty() {
-        spec.entry("clusterIPs").or_insert_with(|| json!([address]));
+    let address = text(service, "spec.clusterIP").to_owned();
+    if !address.is_empty() && list(service, "spec.clusterIPs").is_empty() {
+        set(service, "spec.clusterIPs", json!([address]));
     }
-    if kind == "ExternalName" {
-        return;
-    }
-    spec.entry("ipFamilyPolicy").or_insert_with(|| json!("SingleStack"));
-    spec.entry("ipFamilies").or_insert_with(|| json!(["IPv4"]));
 }
 
 /// Keeps the cluster IPs if the update omits them, and clears them if the new type has none.
@@ -46,6 +40,12 @@ pub(super) fn prepare_update(new: &mut Value, old: &Value) {
             }
         }
     }
+    // A client that knows only `clusterIP` leaves `clusterIPs` as it was.
+    let address = text(new, "spec.clusterIP").to_owned();
+    if !address.is_empty() && address != text(old, "spec.clusterIP") && list(new, "spec.clusterIPs") == list(old, "spec.clusterIPs") {
+        set(new, "spec.clusterIPs", json!([address]));
+    }
+    prepare(new);
 }
 
 /// Defaults the `ipMode` of load balancer addresses to `VIP`.
@@ -143,6 +143,16 @@ fn validate_affinity(spec: &Field<'_>, errors: &mut ErrorList) {
         "None" if config.is_set() => config.forbidden("must not be set when session affinity is None", errors),
         _ => {}
     }
+}
+
+/// Validates only a Service's cluster IPs and IP families, which the allocator must be able to rely on before the rest is validated.
+pub fn validate_service_addresses(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    let mut errors = ErrorList::new();
+    validate_cluster_ips(&Field::root(new).get("spec"), &mut errors);
+    if let Some(old) = old {
+        allow_existing_legacy_addresses(&mut errors, old);
+    }
+    errors
 }
 
 /// Validates the cluster IPs and IP families.
