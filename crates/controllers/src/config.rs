@@ -1,8 +1,11 @@
 //! Settings of the controllers.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipnet::IpNet;
+use tricorn_meta::IpFamily;
 use tricorn_pki::{Authority, ServiceAccountKey};
 
 /// Identities that belong to the servers or to join tokens. No CertificateSigningRequest gets them, even if it is approved.
@@ -16,6 +19,15 @@ pub struct Reserved {
     pub hosts: Vec<String>,
 }
 
+/// The prefix lengths that one of [`Config::cluster_ranges`] can have. The longest is that of a node's pod CIDR, and the shortest has room for
+/// 65,536 nodes.
+pub fn pod_range_prefixes(family: IpFamily) -> RangeInclusive<u8> {
+    match family {
+        IpFamily::V4 => 8..=24,
+        IpFamily::V6 => 48..=64,
+    }
+}
+
 /// Settings of the controllers.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -27,10 +39,8 @@ pub struct Config {
     pub reserved: Reserved,
     /// Signs the tokens in Secrets. Without it, they get none.
     pub service_account_key: Option<Arc<ServiceAccountKey>>,
-    /// The network that the nodes' pod CIDRs are allocated from, such as `10.42.0.0/16`.
-    pub cluster_cidr: String,
-    /// The prefix length of each node's pod CIDR.
-    pub node_cidr_bits: u8,
+    /// The networks that the nodes' pod CIDRs are allocated from: one, or one of each family with the primary first.
+    pub cluster_ranges: Vec<IpNet>,
     /// How long a node may send no heartbeat before its conditions become Unknown.
     pub node_monitor_grace: Duration,
     /// How often a node without heartbeats is rechecked. The end of the grace period itself is detected by a timer.
@@ -48,8 +58,7 @@ impl Default for Config {
             ca: None,
             reserved: Reserved::default(),
             service_account_key: None,
-            cluster_cidr: "10.42.0.0/16".to_owned(),
-            node_cidr_bits: 24,
+            cluster_ranges: vec![IpNet::new_assert([10, 42, 0, 0].into(), 16)],
             node_monitor_grace: Duration::from_secs(40),
             node_monitor_period: Duration::from_secs(5),
             terminated_pods_max: 12_500,

@@ -16,7 +16,7 @@ mod storage;
 
 use futures::future::BoxFuture;
 
-pub use config::{Config, Reserved};
+pub use config::{Config, Reserved, pod_range_prefixes};
 pub use framework::{Environment, manager_user};
 
 /// Runs every controller until `environment.shutdown` is cancelled. One that fails or panics is restarted.

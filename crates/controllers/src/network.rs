@@ -3,11 +3,13 @@
 mod backends;
 mod endpoint_slices;
 mod endpoints;
+mod hints;
 mod mirroring;
 mod service_cidrs;
 mod slices;
 #[cfg(test)]
 mod tests;
+mod trigger_time;
 
 use crate::framework::Manager;
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::BodyExt;
+use ipnet::IpNet;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Event, Pod, ServiceAccount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -84,7 +85,9 @@ impl Harness {
     pub(crate) async fn with_controllers(config: Config, register: impl Fn(&mut Manager) + Send + Sync + 'static) -> Self {
         let store = Store::start(StoreConfig::new("test", MemoryDisk::default())).await.unwrap();
         store.leadership().wait_for(|now| now.is_leader).await.unwrap();
-        let server = ApiServerConfig::new(IpAddr::from([127, 0, 0, 1]), 6443, Arc::new(ServiceAccountKey::create().unwrap()));
+        let mut server = ApiServerConfig::new(IpAddr::from([127, 0, 0, 1]), 6443, Arc::new(ServiceAccountKey::create().unwrap()));
+        let service_range = |pods: &IpNet| if pods.addr().is_ipv4() { "10.43.0.0/16" } else { "fd00:43::/112" }.parse().unwrap();
+        server.service_ranges = config.cluster_ranges.iter().map(service_range).collect();
         let api = ApiServer::start(server, Registry::new(store, Encryption::default()));
         let client = in_process(api.local_service(UserInfo::new("admin", ["system:masters"]), None), "default");
         let (objects, config, register) = (Objects::new(client.clone(), "test"), Arc::new(config), Box::new(register));

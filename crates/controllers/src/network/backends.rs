@@ -2,13 +2,14 @@
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 use tricorn_client::{Change, Index, Key};
+use tricorn_meta::IpFamily;
 
 use crate::framework::{Builder, pods};
 
@@ -54,6 +55,16 @@ pub(super) fn is_headless(service: &Service) -> bool {
     service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some("None")
 }
 
+/// The IP families of a Service, primary first. One imported from a Kubernetes before 1.20 lists none, and has that of its cluster IP.
+pub(super) fn families(service: &Service) -> Vec<IpFamily> {
+    let Some(spec) = &service.spec else { return Vec::new() };
+    let mut families: Vec<IpFamily> = spec.ip_families.iter().flatten().filter_map(|name| IpFamily::named(name)).collect();
+    if families.is_empty() {
+        families.push(spec.cluster_ip.as_ref().and_then(|address| address.parse().ok()).map_or(IpFamily::V4, IpFamily::of));
+    }
+    families
+}
+
 /// The labels that a Service passes on to its Endpoints and EndpointSlices.
 pub(super) fn inherited_labels(service: &Service) -> BTreeMap<String, String> {
     let mut labels = service.labels().clone();
@@ -89,30 +100,31 @@ impl Backends {
         Self(pods)
     }
 
-    /// The backends of a Service, ordered by pod name.
-    pub(super) fn of(&self, service: &Service) -> Vec<Backend> {
+    /// The backends of a Service that have an address of `family`, ordered by pod name.
+    pub(super) fn of(&self, service: &Service, family: IpFamily) -> Vec<Backend> {
         let namespace = service.namespace().unwrap_or_default();
-        selector(service).map_or_default(|selector| backends(service, pods::selected(&self.0, &namespace, selector)))
+        selector(service).map_or_default(|selector| backends(service, family, pods::selected(&self.0, &namespace, selector)))
     }
 }
 
 fn affects_backends(change: &Change<Pod>) -> bool {
     match change {
-        Change::Added(pod) => address(pod).is_some(),
+        Change::Added(pod) => addresses(pod).next().is_some(),
         // Its last version may have lost the address.
         Change::Deleted(_) => true,
         Change::Updated { old, new } => {
-            let state = |pod| (pods::is_ready(pod), pods::is_deleting(pod), pods::is_terminal(pod), pods::node(pod), address(pod));
-            (address(old).is_some() || address(new).is_some()) && (state(old) != state(new) || old.labels() != new.labels())
+            let state = |pod| (pods::is_ready(pod), pods::is_deleting(pod), pods::is_terminal(pod), pods::node(pod));
+            !addresses(old).eq(addresses(new))
+                || (addresses(new).next().is_some() && (state(old) != state(new) || old.labels() != new.labels()))
         }
     }
 }
 
-fn backends(service: &Service, selected: Vec<Arc<Pod>>) -> Vec<Backend> {
+fn backends(service: &Service, family: IpFamily, selected: Vec<Arc<Pod>>) -> Vec<Backend> {
     let Some(spec) = &service.spec else { return Vec::new() };
     let mut port_sets = HashSet::<Arc<[Port]>>::new();
     let backend = |pod: Arc<Pod>| {
-        let address = address(&pod).filter(|_| !pods::is_terminal(&pod))?.to_owned();
+        let address = address(&pod, family).filter(|_| !pods::is_terminal(&pod))?.to_owned();
         let own = ports(spec.ports.as_deref().unwrap_or_default(), &pod);
         let ports = port_sets.get(own.as_slice()).cloned().unwrap_or_else(|| own.into());
         port_sets.insert(ports.clone());
@@ -122,11 +134,12 @@ fn backends(service: &Service, selected: Vec<Arc<Pod>>) -> Vec<Backend> {
     selected.into_iter().filter_map(backend).collect()
 }
 
-/// The pod's IPv4 address.
-fn address(pod: &Pod) -> Option<&str> {
-    let status = pod.status.as_ref()?;
-    let mut all = status.pod_ips.iter().flatten().map(|ip| ip.ip.as_str()).chain(status.pod_ip.as_deref());
-    all.find(|address| address.parse::<Ipv4Addr>().is_ok())
+fn addresses(pod: &Pod) -> impl Iterator<Item = &str> {
+    pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten().map(|ip| ip.ip.as_str()).chain(status.pod_ip.as_deref()))
+}
+
+fn address(pod: &Pod, family: IpFamily) -> Option<&str> {
+    addresses(pod).find(|address| address.parse::<IpAddr>().is_ok_and(|address| IpFamily::of(address) == family))
 }
 
 fn hostname(service: &Service, pod: &Pod) -> Option<String> {

@@ -7,7 +7,8 @@ use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, 
 use kube::ResourceExt;
 use tricorn_client::{Deletion, Informer, Key, Next, Objects, RequestError};
 
-use super::backends::{Backend, Backends, Port, inherited_labels, is_headless, selector};
+use super::backends::{Backend, Backends, Port, families, inherited_labels, is_headless, selector};
+use super::trigger_time::{TriggerTimes, annotate};
 use crate::framework::{Builder, Context, ControllerError, pods};
 
 const MAX_ADDRESSES: usize = 1000;
@@ -19,6 +20,7 @@ struct Controller {
     services: Informer<Service>,
     endpoints: Informer<Endpoints>,
     backends: Backends,
+    trigger_times: TriggerTimes,
     objects: Objects,
 }
 
@@ -26,7 +28,13 @@ struct Controller {
 pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "endpoint");
     let backends = Backends::watch(&mut builder);
-    let this = Controller { services: builder.watches(), endpoints: builder.watches(), backends, objects: context.objects() };
+    let this = Controller {
+        services: builder.watches(),
+        endpoints: builder.watches(),
+        backends,
+        trigger_times: TriggerTimes::default(),
+        objects: context.objects(),
+    };
     builder.reconcile(Arc::new(this), Controller::reconcile).await
 }
 
@@ -34,6 +42,7 @@ impl Controller {
     async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
         let current = self.endpoints.get(&key);
         let Some(service) = self.services.get(&key) else {
+            self.trigger_times.forget(&key);
             // Endpoints that a user wrote stay. The Service is read again, since it may have been created just before its Endpoints.
             if let Some(uid) = current.filter(|current| current.labels().contains_key(MANAGED_BY)).and_then(|current| current.uid())
                 && self.objects.get::<Service>(key.namespace(), &key.name).await?.is_none()
@@ -45,9 +54,15 @@ impl Controller {
         if selector(&service).is_none() || service.metadata.deletion_timestamp.is_some() {
             return Ok(Next::Done);
         }
-        let desired = desired(current.as_deref().cloned().unwrap_or_default(), &service, self.backends.of(&service));
+        // Endpoints have room for one family only.
+        let backends = families(&service).first().map_or_default(|primary| self.backends.of(&service, *primary));
+        let trigger = self.trigger_times.observe(&service, backends.iter().map(|backend| backend.pod.as_ref()));
+        let mut desired = desired(current.as_deref().cloned().unwrap_or_default(), &service, backends);
+        if current.as_deref() == Some(&desired) {
+            return Ok(Next::Done);
+        }
+        annotate(&mut desired.metadata, trigger);
         let result = match current {
-            Some(current) if *current == desired => return Ok(Next::Done),
             Some(_) => self.objects.update(&desired).await,
             None => self.objects.create(&desired).await,
         };

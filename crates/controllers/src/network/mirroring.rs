@@ -11,6 +11,7 @@ use tricorn_client::{EventKind, Informer, Key, Next, Recorder, RequestError};
 
 use super::backends::Port;
 use super::slices::{Desired, SliceWriter};
+use super::trigger_time::TRIGGER_TIME;
 use crate::framework::{Builder, Context, ControllerError};
 
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
@@ -19,8 +20,7 @@ const MAX_ADDRESSES_PER_SUBSET: usize = 1000;
 const SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// The annotation on Endpoints that serve as a lock for leader election.
 const LEADER_ELECTION: &str = "control-plane.alpha.kubernetes.io/leader";
-const UNMIRRORED_ANNOTATIONS: [&str; 2] =
-    ["endpoints.kubernetes.io/last-change-trigger-time", "kubectl.kubernetes.io/last-applied-configuration"];
+const UNMIRRORED_ANNOTATIONS: [&str; 2] = [TRIGGER_TIME, "kubectl.kubernetes.io/last-applied-configuration"];
 
 struct Controller {
     services: Informer<Service>,

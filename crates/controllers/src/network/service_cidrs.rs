@@ -1,6 +1,6 @@
 //! Marks ServiceCIDRs as ready, and keeps a deleted one for as long as a Service has an address that no other contains.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,7 +60,7 @@ impl Controller {
     /// The API server allocates no address from a deleted range, so a fresh list is complete.
     async fn is_in_use(&self, name: &str) -> Result<bool, RequestError> {
         let allocated = self.objects.list::<IPAddress>(None, &ListParams::default().labels(ALLOCATED)).await?;
-        let allocated: Vec<Ipv4Addr> = allocated.iter().filter_map(|address| address.name_any().parse().ok()).collect();
+        let allocated: Vec<IpAddr> = allocated.iter().filter_map(|address| address.name_any().parse().ok()).collect();
         Ok(is_needed(name, &self.objects.list::<ServiceCIDR>(None, &ListParams::default()).await?.items, &allocated))
     }
 
@@ -90,7 +90,7 @@ fn unless_gone(result: Result<ServiceCIDR, RequestError>) -> Result<(), RequestE
 }
 
 /// Whether one of the addresses is in the range of this name, and in no other.
-fn is_needed(name: &str, ranges: &[ServiceCIDR], allocated: &[Ipv4Addr]) -> bool {
+fn is_needed(name: &str, ranges: &[ServiceCIDR], allocated: &[IpAddr]) -> bool {
     allocated.iter().any(|address| {
         let mut containing = ranges.iter().filter(|range| contains(range, *address));
         containing.next().is_some_and(|range| range.name_any() == name) && containing.next().is_none()
@@ -98,7 +98,7 @@ fn is_needed(name: &str, ranges: &[ServiceCIDR], allocated: &[Ipv4Addr]) -> bool
 }
 
 /// Whether a Service may have the address from the range.
-fn contains(range: &ServiceCIDR, address: Ipv4Addr) -> bool {
+fn contains(range: &ServiceCIDR, address: IpAddr) -> bool {
     let mut blocks = range.spec.iter().flat_map(|spec| spec.cidrs.iter().flatten());
     blocks.any(|block| ServiceAddresses::parse(block).is_some_and(|block| block.contains(address)))
 }
@@ -114,8 +114,8 @@ mod tests {
 
     #[test]
     fn a_range_is_needed_for_addresses_that_are_in_no_other() {
-        // The blocks of another range, the addresses that Services have, and whether 10.1.0.0/24 is needed.
-        let cases: [(&[&str], &[&str], bool); 10] = [
+        // The blocks of another range, the addresses that Services have, and whether the range `a` is needed.
+        let cases: [(&[&str], &[&str], bool); 12] = [
             (&[], &[], false),
             (&[], &["10.1.0.5"], true),
             (&[], &["10.1.1.5", "10.1.0.0", "10.1.0.255"], false),
@@ -127,10 +127,12 @@ mod tests {
             (&["10.1.0.0/29"], &["10.1.0.7"], true),
             (&["fd00::/112", "10.1.0.0/16"], &["10.1.0.5"], false),
             (&["10.1.0.5/32"], &["10.1.0.5"], true),
+            (&["10.1.0.0/24"], &["fd00::ffff"], true),
+            (&["fd00::/64"], &["fd00::5"], false),
         ];
         for (blocks, allocated, expected) in cases {
             let ranges = [range("a", &["fd00::/112", "10.1.0.0/24"]), range("b", blocks)];
-            let allocated: Vec<Ipv4Addr> = allocated.iter().map(|address| address.parse().unwrap()).collect();
+            let allocated: Vec<IpAddr> = allocated.iter().map(|address| address.parse().unwrap()).collect();
             assert_eq!(is_needed("a", &ranges, &allocated), expected, "{blocks:?} {allocated:?}");
         }
     }

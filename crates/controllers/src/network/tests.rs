@@ -10,6 +10,7 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 use tricorn_client::Deletion;
 
+use super::trigger_time::TRIGGER_TIME;
 use crate::framework::harness::Harness;
 
 const CONTROLLERS: [&str; 3] = ["endpoint-controller", "endpointslice-controller", "endpointslicemirroring-controller"];
@@ -144,6 +145,57 @@ async fn the_slice_controllers_hand_over_when_the_selector_changes_and_leave_a_u
     let labels = json!({"kubernetes.io/service-name": "web", MANAGED_BY: "endpointslice-controller.k8s.io"});
     h.create::<EndpointSlice>(json!({"metadata": {"name": "copy", "labels": labels}, "addressType": "IPv4", "endpoints": []})).await;
     assert_eq!(slices(&h).await.len(), 2);
+}
+
+#[tokio::test]
+async fn each_family_has_its_slices_and_the_primary_has_the_endpoints() {
+    let cluster_ranges = ["fd00:42::/56", "10.42.0.0/16"].map(|range| range.parse().unwrap()).to_vec();
+    let h = Harness::with_config(&CONTROLLERS, crate::Config { cluster_ranges, ..crate::Config::default() }).await;
+    let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80}], "ipFamilyPolicy": "RequireDualStack"});
+    let service: Service = h.create(json!({"metadata": {"name": "web"}, "spec": spec})).await;
+    assert_eq!(slices(&h).await.len(), 2, "an empty one for each family");
+    let created = service.metadata.creation_timestamp.unwrap().0.to_string();
+    assert_eq!(h.get::<Endpoints>("web").await.unwrap().annotations()[TRIGGER_TIME], created);
+    assert!(slices(&h).await.iter().all(|slice| slice.annotations()[TRIGGER_TIME] == created));
+
+    add_pod(&h, "a", "10.42.0.2", 80, true).await;
+    assert_eq!((endpoints(&h).await, subsets(&h).await), (vec!["10.42.0.2:80 ready serving".to_owned()], Value::Null));
+    h.patch_status::<Pod>("a", json!({"status": {"podIPs": [{"ip": "10.42.0.2"}, {"ip": "fd00:42::2"}]}})).await;
+    assert_eq!(endpoints(&h).await, ["10.42.0.2:80 ready serving", "fd00:42::2:80 ready serving"]);
+    assert_eq!(subsets(&h).await[0]["addresses"][0]["ip"], "fd00:42::2");
+
+    h.patch::<Service>("web", json!({"spec": {"ipFamilyPolicy": "SingleStack"}})).await;
+    assert_eq!(Vec::from_iter(slices(&h).await.into_iter().map(|slice| slice.address_type)), ["IPv6"]);
+}
+
+#[tokio::test]
+async fn hints_follow_the_service_and_the_zones_of_nodes() {
+    let h = Harness::start(&CONTROLLERS).await;
+    let in_zone = |zone: &str| json!({"metadata": {"labels": {"topology.kubernetes.io/zone": zone}}});
+    let status = json!({"allocatable": {"cpu": "2"}, "conditions": [{"type": "Ready", "status": "True"}]});
+    for name in ["w1", "w2"] {
+        h.create::<Node>(json!({"metadata": {"name": name}, "status": status})).await;
+    }
+    add_pod(&h, "a", "10.42.0.2", 80, true).await;
+    add_pod(&h, "b", "10.42.0.3", 80, true).await;
+    let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80}], "trafficDistribution": "PreferSameNode"});
+    h.create::<Service>(json!({"metadata": {"name": "web"}, "spec": spec})).await;
+    let hints = async || Value::from_iter(slices(&h).await[0].endpoints.iter().flatten().map(|endpoint| json!(endpoint.hints)));
+    let (node, [a, b]) = (json!([{"name": "w1"}]), ["a", "b"].map(|zone| json!([{"name": zone}])));
+    assert_eq!(hints().await[0], json!({"forNodes": node}));
+    h.patch::<Node>("w1", in_zone("a")).await;
+    assert_eq!(hints().await[0], json!({"forNodes": node, "forZones": a}));
+    h.patch::<Service>("web", json!({"spec": {"trafficDistribution": "PreferClose"}})).await;
+    assert_eq!(hints().await, json!([{"forZones": a}, {"forZones": a}]));
+
+    h.patch::<Service>("web", json!({"metadata": {"annotations": {"service.kubernetes.io/topology-mode": "Auto"}}})).await;
+    assert_eq!(hints().await, json!([null, null]), "w2 has no zone");
+    h.wait_event("TopologyAwareHintsDisabled").await;
+    h.patch::<Node>("w2", in_zone("b")).await;
+    assert_eq!(hints().await, json!([{"forZones": a}, {"forZones": b}]));
+    h.wait_event("TopologyAwareHintsEnabled").await;
+    h.delete::<Node>("w2").await;
+    assert_eq!(hints().await, json!([null, null]));
 }
 
 #[tokio::test]

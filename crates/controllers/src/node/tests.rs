@@ -44,6 +44,18 @@ fn is_evicting(node: &Node) -> bool {
 }
 
 #[tokio::test]
+async fn a_node_of_a_dual_stack_cluster_gets_a_pod_cidr_of_each_family() {
+    let cluster_ranges = ["fd00:42::/56", "10.42.0.0/16"].map(|range| range.parse().unwrap()).to_vec();
+    let mut h = Harness::with_config(&[CONTROLLER], Config { cluster_ranges, node_monitor_grace: GRACE, ..Config::default() }).await;
+    for (name, expected) in [("w1", ["fd00:42::/64", "10.42.0.0/24"]), ("w2", ["fd00:42:0:1::/64", "10.42.1.0/24"])] {
+        h.create::<Node>(json!({"metadata": {"name": name}})).await;
+        let node = h.wait_for::<Node>(name, |node| json!(node.spec)["podCIDR"] == expected[0]).await;
+        assert_eq!(json!(node.spec)["podCIDRs"], json!(expected));
+        h.restart().await;
+    }
+}
+
+#[tokio::test]
 async fn each_node_gets_a_pod_cidr_that_no_other_has() {
     let mut h = start().await;
     let add = async |h: &Harness, name: &str| {

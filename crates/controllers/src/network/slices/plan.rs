@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use tricorn_client::Kind;
 
 use crate::framework::owners::{controller_of, controller_reference};
 use crate::network::backends::Port;
+use crate::network::trigger_time::annotate;
 
 pub(super) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 pub(super) const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
@@ -21,6 +23,8 @@ pub(in crate::network) struct Desired {
     pub(in crate::network) groups: BTreeMap<(&'static str, Arc<[Port]>), Vec<Endpoint>>,
     /// `None` leaves the annotations of existing slices alone.
     pub(in crate::network) annotations: Option<BTreeMap<String, String>>,
+    /// When the change happened that the slices are written for.
+    pub(in crate::network) trigger: Option<Timestamp>,
     template: ObjectMeta,
     max_endpoints: usize,
 }
@@ -79,6 +83,7 @@ impl Desired {
                 None => plan.create.push(EndpointSlice { metadata: self.metadata(self.template.clone()), ..content }),
             }
         }
+        plan.create.iter_mut().chain(&mut plan.update).for_each(|slice| annotate(&mut slice.metadata, self.trigger));
         Plan { delete: unused, ..plan }
     }
 

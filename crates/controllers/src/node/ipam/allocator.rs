@@ -1,18 +1,18 @@
 //! Tracks which blocks of the cluster CIDR nodes use. Pure.
 
 use std::collections::HashMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::Range;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+use tricorn_meta::IpFamily;
 
-/// The cluster CIDR has at most 2 to this power blocks, as upstream.
-const MAX_BLOCK_BITS: u8 = 16;
+use crate::config::pod_range_prefixes;
 
-/// The cluster CIDR, divided into blocks of equal size.
+/// The cluster CIDR of one family, divided into blocks of equal size.
 #[derive(Debug)]
 pub(super) struct Allocator {
-    cluster: Ipv4Net,
+    cluster: IpNet,
     prefix_len: u8,
     /// How many nodes use each block. CIDRs that were set by hand may overlap.
     users: Vec<u32>,
@@ -20,20 +20,28 @@ pub(super) struct Allocator {
     blocks: HashMap<String, Range<usize>>,
 }
 
+fn to_number(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => address.to_bits().into(),
+        IpAddr::V6(address) => address.to_bits(),
+    }
+}
+
 impl Allocator {
-    pub(super) fn new(cluster_cidr: &str, prefix_len: u8) -> Result<Self, String> {
-        let cluster: Ipv4Net = cluster_cidr.parse().map_err(|_| format!("the cluster CIDR {cluster_cidr:?} is not an IPv4 network"))?;
-        let bits = prefix_len.checked_sub(cluster.prefix_len()).filter(|bits| *bits <= MAX_BLOCK_BITS && prefix_len <= 30);
-        let bits =
-            bits.ok_or_else(|| format!("the cluster CIDR {cluster_cidr} cannot be divided into node CIDRs of size /{prefix_len}"))?;
-        Ok(Self { cluster: cluster.trunc(), prefix_len, users: vec![0; 1 << bits], blocks: HashMap::new() })
+    pub(super) fn new(cluster: IpNet) -> Result<Self, String> {
+        let allowed = pod_range_prefixes(IpFamily::of(cluster.addr()));
+        let prefix_len = *allowed.end();
+        if !allowed.contains(&cluster.prefix_len()) {
+            return Err(format!("the cluster CIDR {cluster} cannot be divided into node CIDRs of size /{prefix_len}"));
+        }
+        Ok(Self { cluster: cluster.trunc(), prefix_len, users: vec![0; 1 << (prefix_len - cluster.prefix_len())], blocks: HashMap::new() })
     }
 
-    /// Records that a node has `cidr`. It takes every block that it overlaps, whatever its size.
-    pub(super) fn occupy(&mut self, uid: &str, cidr: Ipv4Net) {
+    /// Records that a node has `cidrs`. One that overlaps the cluster CIDR takes every block that it touches, whatever its size.
+    pub(super) fn occupy(&mut self, uid: &str, cidrs: &[IpNet]) {
         self.release(uid);
-        let (first, last) = (cidr.network().max(self.cluster.network()), cidr.broadcast().min(self.cluster.broadcast()));
-        if first <= last {
+        if let Some(cidr) = cidrs.iter().find(|cidr| self.cluster.contains(*cidr) || cidr.contains(&self.cluster)) {
+            let (first, last) = (cidr.network().max(self.cluster.network()), cidr.broadcast().min(self.cluster.broadcast()));
             self.take(uid, self.block_of(first)..self.block_of(last) + 1);
         }
     }
@@ -45,13 +53,17 @@ impl Allocator {
     }
 
     /// Reserves the lowest free block for a node. Asking again gives the same block, since a failed write may have been stored.
-    pub(super) fn allocate(&mut self, uid: &str) -> Option<Ipv4Net> {
+    pub(super) fn allocate(&mut self, uid: &str) -> Option<IpNet> {
         if !self.blocks.contains_key(uid) {
             let free = self.users.iter().position(|users| *users == 0)?;
             self.take(uid, free..free + 1);
         }
-        let offset = u32::try_from(self.blocks.get(uid)?.start).ok()?.unbounded_shl(self.host_bits());
-        Ipv4Net::new(Ipv4Addr::from_bits(self.cluster.network().to_bits() + offset), self.prefix_len).ok()
+        let network = to_number(self.cluster.network()) + ((self.blocks.get(uid)?.start as u128) << self.host_bits());
+        let network: IpAddr = match self.cluster {
+            IpNet::V4(_) => Ipv4Addr::from_bits(network.try_into().ok()?).into(),
+            IpNet::V6(_) => Ipv6Addr::from_bits(network).into(),
+        };
+        IpNet::new(network, self.prefix_len).ok()
     }
 
     fn take(&mut self, uid: &str, blocks: Range<usize>) {
@@ -59,12 +71,12 @@ impl Allocator {
         self.blocks.insert(uid.to_owned(), blocks);
     }
 
-    fn block_of(&self, address: Ipv4Addr) -> usize {
-        (address.to_bits() - self.cluster.network().to_bits()).unbounded_shr(self.host_bits()) as usize
+    fn block_of(&self, address: IpAddr) -> usize {
+        ((to_number(address) - to_number(self.cluster.network())) >> self.host_bits()) as usize
     }
 
-    fn host_bits(&self) -> u32 {
-        32 - u32::from(self.prefix_len)
+    fn host_bits(&self) -> u8 {
+        self.cluster.max_prefix_len() - self.prefix_len
     }
 }
 
@@ -75,9 +87,9 @@ mod tests {
 
     #[test]
     fn no_block_is_given_out_that_overlaps_the_cidr_of_a_node() {
-        let mut allocator = Allocator::new("10.42.0.0/21", 24).unwrap();
+        let mut allocator = Allocator::new("10.42.0.0/21".parse().unwrap()).unwrap();
         for (uid, cidr) in [("large", "10.42.0.0/22"), ("small", "10.42.4.128/25"), ("same", "10.42.4.0/25"), ("outside", "10.43.0.0/24")] {
-            allocator.occupy(uid, cidr.parse().unwrap());
+            allocator.occupy(uid, &[cidr.parse().unwrap()]);
         }
         allocator.release("same");
         let mut allocate = |uid| allocator.allocate(uid).map(|cidr| cidr.to_string()).unwrap_or_default();
@@ -87,9 +99,17 @@ mod tests {
     }
 
     #[test]
+    fn an_ipv6_node_gets_a_free_64() {
+        let mut allocator = Allocator::new("fd00:42::/62".parse().unwrap()).unwrap();
+        allocator.occupy("dual", &["10.42.0.0/24", "fd00:42::/63"].map(|cidr| cidr.parse().unwrap()));
+        let allocate = |uid| allocator.allocate(uid).map(|cidr| cidr.to_string()).unwrap_or_default();
+        assert_eq!(["a", "b", "c"].map(allocate), ["fd00:42:0:2::/64", "fd00:42:0:3::/64", ""]);
+    }
+
+    #[test]
     fn a_cluster_cidr_that_cannot_be_divided_is_refused() {
-        for (cidr, prefix_len) in [("10.42.0.0", 24), ("pods/16", 24), ("10.42.0.0/16", 12), ("10.42.0.0/16", 31), ("0.0.0.0/0", 24)] {
-            assert!(Allocator::new(cidr, prefix_len).is_err(), "{cidr} {prefix_len}");
+        for cidr in ["10.42.0.0/25", "0.0.0.0/0", "fd00::/65", "fd00::/47"] {
+            assert!(Allocator::new(cidr.parse().unwrap()).is_err(), "{cidr}");
         }
     }
 }
