@@ -47,7 +47,7 @@ impl Sockets {
         let bind = |kind| {
             let socket = Socket::new(Domain::for_address(address), kind, None)?;
             socket.set_nonblocking(true)?;
-            socket.set_freebind_v4(true)?;
+            if address.is_ipv4() { socket.set_freebind_v4(true) } else { socket.set_freebind_v6(true) }?;
             socket.set_reuse_address(kind == Type::STREAM)?;
             socket.bind(&address.into())?;
             io::Result::Ok(socket)

@@ -268,3 +268,43 @@ fn any_packet_is_dropped_or_gets_a_valid_reply() {
         assert!(codes.contains_key(&code.into()), "{code} never came: {codes:?}");
     }
 }
+
+/// Runs on a thread of its own, since that stays in the new network namespace.
+#[test]
+fn an_ipv6_address_is_served_as_soon_as_it_is_claimed() {
+    let ip = |arguments: &str| {
+        let output = std::process::Command::new("ip").args(arguments.split(' ')).output().unwrap();
+        assert!(output.status.success(), "ip {arguments}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let claim_and_ask = async move {
+        ip("link set lo up");
+        // A pod's link, whose address has less in common with the destination below than the DNS address has.
+        ip("link add pod type veth peer name other");
+        for arguments in
+            ["link set pod up", "link set other up", "address add 2001:db8::1/64 dev other nodad", "route add fd00:42::/64 dev pod"]
+        {
+            ip(arguments);
+        }
+        let address: SocketAddr = "[fd00:43::a]:53".parse().unwrap();
+        let server = Server::new(Arc::new(RwLock::new(resolver(&[]))), vec![address.ip().into()], 64);
+        let _running = start_on((address, Sockets::bind(address).unwrap()), server);
+        for _ in 0..2 {
+            crate::address::add_address(address.ip()).await.unwrap();
+        }
+        let client = UdpSocket::bind((address.ip(), 0)).await.unwrap();
+        client.send_to(&query("dual.ns.svc", AAAA).to_vec().unwrap(), address).await.unwrap();
+        assert_eq!(summary(&receive(&client).await), "NoError fd00::2");
+        let route = ip("route get fd00:42::5");
+        assert!(route.contains("src 2001:db8::1"), "{route}");
+        for _ in 0..2 {
+            crate::address::remove_address(address.ip()).await.unwrap();
+        }
+        assert!(!ip("address show lo").contains("fd00:43::a"));
+    };
+    let test = move || match nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET) {
+        Ok(()) => tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(claim_and_ask),
+        Err(error) => println!("skipped: cannot create a network namespace: {error}"),
+    };
+    std::thread::spawn(test).join().unwrap();
+}

@@ -53,6 +53,26 @@ fn services_with_a_cluster_ip() {
 }
 
 #[test]
+fn a_headless_service_of_both_families() {
+    let mut resolver = resolver(&[]);
+    let endpoints = json!([{"addresses": ["fd00:42::5"], "hostname": "db-0"}, {"addresses": ["fd00:42::6"]}]);
+    resolver.zone.set_slice(&slice("db-6", "db", json!([{"name": "sql", "port": 5432}]), endpoints), true);
+    let reverse = |last: u8| format!("{last}.{}2.4.0.0.0.0.d.f.ip6.arpa.", "0.".repeat(23));
+    check(
+        &resolver,
+        &[
+            ("db.ns.svc", A, "NoError 10.42.0.5, 10.42.0.6"),
+            ("db.ns.svc", AAAA, "NoError fd00:42::5, fd00:42::6"),
+            ("db-0.db.ns.svc", ANY, "NoError 10.42.0.5, fd00:42::5"),
+            ("fd00-42--6.db.ns.svc", AAAA, "NoError fd00:42::6"),
+            ("fd00-42--6.db.ns.svc", A, NODATA),
+            (&reverse(5), PTR, "NoError db-0.db.ns.svc"),
+            (&reverse(6), PTR, "NoError fd00-42--6.db.ns.svc"),
+        ],
+    );
+}
+
+#[test]
 fn headless_services_and_their_pods() {
     check(
         &resolver(&[]),
