@@ -43,7 +43,9 @@ impl ServerNames {
         let mut names = vec![self.name.clone(), self.address.to_string(), "localhost".into(), "127.0.0.1".into(), "::1".into()];
         names.extend(["kubernetes", "kubernetes.default", "kubernetes.default.svc"].map(str::to_owned));
         names.extend([format!("kubernetes.default.svc.{}", self.domain), self.service.to_string()]);
-        names.extend(self.extra_sans.iter().cloned());
+        // Addresses are compared with those of a certificate, which have their canonical spelling.
+        names
+            .extend(self.extra_sans.iter().map(|name| name.parse::<IpAddr>().map_or_else(|_| name.clone(), |address| address.to_string())));
         names.sort();
         names.dedup();
         names

@@ -1,8 +1,11 @@
 //! The JSON requests and responses of the routes under `/tricorn/v1/`, shared by servers, joining nodes and the command line.
 
 use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
+use anyhow::{Context, bail};
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tricorn_proto::etcdserverpb::AlarmMember;
@@ -12,6 +15,9 @@ pub const BASE_PATH: &str = "/tricorn/v1";
 
 /// Servers and agents renew a certificate when less than this remains of its lifetime.
 pub const RENEW_BEFORE: Duration = Duration::from_hours(90 * 24);
+
+/// A cluster created by a release without built-in DNS has this DNS address whatever its Service range is.
+const FIXED_DNS_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 43, 0, 10));
 
 /// A server's request to join the cluster.
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,14 +53,44 @@ pub struct JoinServerResponse {
 /// Network settings that are fixed when a cluster is created, and the same on all servers and agents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkSettings {
-    /// The range of pod addresses.
+    /// The ranges of pod addresses, separated by a comma.
     pub cluster_cidr: String,
-    /// The range of Service addresses.
+    /// The ranges of Service addresses, separated by a comma.
     pub service_cidr: String,
-    /// The address of the cluster's DNS.
+    /// The address of the cluster's DNS, of the primary family.
     pub cluster_dns: String,
     /// The domain of the cluster's DNS.
     pub cluster_domain: String,
+}
+
+impl NetworkSettings {
+    /// The ranges of pod addresses: one, or one of each family with the primary first.
+    pub fn pod_ranges(&self) -> anyhow::Result<Vec<IpNet>> {
+        parse_ranges(&self.cluster_cidr, "--cluster-cidr")
+    }
+
+    /// The ranges of Service addresses, in the same form.
+    pub fn service_ranges(&self) -> anyhow::Result<Vec<IpNet>> {
+        parse_ranges(&self.service_cidr, "--service-cidr")
+    }
+
+    /// The address at which every agent serves DNS. `None` if the cluster DNS address is that of a machine outside the cluster, from which
+    /// a node that claimed it would be cut off.
+    pub fn built_in_dns_address(&self) -> anyhow::Result<Option<IpAddr>> {
+        let address: IpAddr = self.cluster_dns.parse().context("read the cluster DNS address")?;
+        let is_in = |ranges: Vec<IpNet>| ranges.iter().any(|range| range.contains(&address));
+        Ok((is_in(self.service_ranges()?) || (address == FIXED_DNS_ADDRESS && !is_in(self.pod_ranges()?))).then_some(address))
+    }
+}
+
+/// Parses the value of `flag`: one network, or one of each family with a comma between them. Host bits are cleared.
+pub fn parse_ranges(text: &str, flag: &str) -> anyhow::Result<Vec<IpNet>> {
+    let ranges: Option<Vec<IpNet>> = text.split(',').map(|range| range.trim().parse().ok()).collect();
+    let ranges = ranges.with_context(|| format!("{flag} {text}: expected a network such as 10.43.0.0/16 or fd00:43::/112"))?;
+    if !matches!(ranges[..], [_] | [IpNet::V4(_), IpNet::V6(_)] | [IpNet::V6(_), IpNet::V4(_)]) {
+        bail!("{flag} {text}: expected one network, or one of IPv4 and one of IPv6");
+    }
+    Ok(ranges.iter().map(IpNet::trunc).collect())
 }
 
 /// A built-in component that `tricorn server --disable` switches off.
@@ -84,8 +120,11 @@ pub enum Addon {
 pub struct JoinAgentRequest {
     /// The node's name.
     pub name: String,
-    /// The node's address.
+    /// The node's primary address.
     pub address: String,
+    /// Its address of the other family.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secondary_address: Option<IpAddr>,
     /// Public key (PEM) for the kubelet's client certificate.
     pub node_key: String,
     /// Public key (PEM) for the kubelet's serving certificate.
@@ -304,6 +343,38 @@ pub struct FailureStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ranges_keep_their_order_and_differ_in_family() {
+        let parsed = |text| parse_ranges(text, "--service-cidr").ok().map(|ranges| format!("{ranges:?}"));
+        assert_eq!(parsed("10.96.7.7/12").as_deref(), Some("[10.96.0.0/12]"));
+        assert_eq!(parsed("fd00:43::/112, 10.43.0.0/16").as_deref(), Some("[fd00:43::/112, 10.43.0.0/16]"));
+        for text in ["", "10.43.0.0", "10.43.0.0/16,", "10.43.0.0/16,10.44.0.0/16", "10.43.0.0/16,fd00::/112,fd01::/112"] {
+            assert_eq!(parsed(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_address_of_an_outside_dns_server_is_never_claimed() {
+        for (address, pods, services, expected) in [
+            ("10.96.0.10", "10.42.0.0/16", "10.96.0.0/16", true),
+            ("10.43.0.10", "10.42.0.0/16", "10.96.0.0/16", true),
+            ("10.43.0.10", "10.43.0.0/16", "10.96.0.0/16", false),
+            ("192.168.1.1", "10.42.0.0/16", "10.43.0.0/16", false),
+            ("fd00::53", "10.42.0.0/16", "10.43.0.0/16", false),
+            ("fd00:43::a", "fd00:42::/56,10.42.0.0/16", "fd00:43::/112,10.43.0.0/16", true),
+        ] {
+            let [cluster_dns, cluster_cidr, service_cidr] = [address, pods, services].map(str::to_owned);
+            let settings = NetworkSettings { cluster_cidr, service_cidr, cluster_dns, cluster_domain: String::new() };
+            assert_eq!(settings.built_in_dns_address().unwrap().is_some(), expected, "{address} {pods}");
+        }
+    }
+
+    #[test]
+    fn a_join_request_with_one_address_has_no_further_field() {
+        let request = serde_json::json!({"name": "w1", "address": "10.0.0.1", "node_key": "a", "serving_key": "b", "proxy_key": "c"});
+        assert_eq!(serde_json::json!(serde_json::from_value::<JoinAgentRequest>(request.clone()).unwrap()), request);
+    }
 
     #[test]
     fn a_member_name_must_be_unambiguous() {

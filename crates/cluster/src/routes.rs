@@ -63,6 +63,7 @@ pub fn router(state: RouteState) -> Router {
         .route("/status", get(status))
         .route("/servers", get(servers))
         .route("/disabled", get(disabled))
+        .route("/settings", get(settings))
         .route("/join/server", post(join::join_server))
         .route("/join/agent", post(join::join_agent))
         .route("/tokens", get(tokens::list_tokens).post(tokens::create_token))
@@ -104,6 +105,11 @@ async fn require_known_group(Extension(user): Extension<UserInfo>, request: Requ
     }
     let text = format!("{} may not use this API: it is for administrators, cluster nodes and holders of a join token", user.name);
     Err(ApiError(StatusCode::FORBIDDEN, text))
+}
+
+async fn settings(State(state): SharedState, Extension(user): Extension<UserInfo>) -> JsonResult<NetworkSettings> {
+    authorize(&user, &[], "see the network settings")?;
+    Ok(Json(state.settings.clone()))
 }
 
 async fn status(State(state): SharedState, Extension(user): Extension<UserInfo>) -> JsonResult<ServerStatus> {

@@ -10,7 +10,9 @@ use crate::protocol::NetworkSettings;
 
 const FILE_NAME: &str = "server.json";
 /// Increased when an older release can no longer use the directory.
-const FORMAT_VERSION: u32 = 1;
+const FORMAT_VERSION: u32 = 2;
+/// The format of a cluster without IPv6 ranges, which the releases before IPv6 can use too.
+const IPV4_FORMAT_VERSION: u32 = 1;
 
 /// The file's content.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -51,8 +53,9 @@ pub enum ForceNewCluster {
 impl ServerFile {
     /// The file of a server that is a member of the cluster `cluster_id`.
     pub fn new(name: &str, cluster_id: u64, authority: &str, founder: bool, settings: &NetworkSettings) -> Self {
+        let has_ipv6 = settings.service_cidr.contains(':');
         Self {
-            format: FORMAT_VERSION,
+            format: if has_ipv6 { FORMAT_VERSION } else { IPV4_FORMAT_VERSION },
             version: env!("CARGO_PKG_VERSION").to_owned(),
             name: name.to_owned(),
             cluster_id: format!("{cluster_id:x}"),
@@ -190,6 +193,15 @@ mod tests {
                 "{why}"
             );
         }
+    }
+
+    #[test]
+    fn only_a_cluster_with_ipv6_has_the_newer_format() {
+        let (dir, ipv4) = (tempfile::tempdir().unwrap(), of_cluster_7());
+        let settings = NetworkSettings { service_cidr: "10.43.0.0/16,fd00:43::/112".into(), ..ipv4.settings.clone() };
+        ServerFile::new("s1", 7, "hash", true, &settings).write(dir.path()).unwrap();
+        let dual_stack = ServerFile::read(dir.path()).unwrap().unwrap();
+        assert_eq!((ipv4.format, dual_stack.format, dual_stack.settings), (1, 2, settings));
     }
 
     #[test]

@@ -11,7 +11,6 @@ pub use config::{ApiSettings, Config, https_url};
 pub use encryption::EncryptionFile;
 pub use networks::default_cluster_dns;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow};
@@ -37,7 +36,11 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
     let _lock = lock::acquire(data_dir)?;
     let _encryption_watch = AbortOnDropHandle::new(tokio::spawn(config.api.encryption.clone().watch()));
     let listener = bind_api_port(&config).await?;
-    let new_settings = || networks::check_settings(&config.settings).map(|()| config.settings.clone());
+    let new_settings = || -> Result<_> {
+        networks::check_settings(&config.settings)?;
+        api::endpoint_address(&config, &config.settings)?;
+        Ok(config.settings.clone())
+    };
     let Some(membership) = join_server(&config.join, &RocksDisk::at(data_dir), new_settings, &stop).await? else { return Ok(()) };
 
     let (api_url, names) = (https_url(config.advertise_address, config.api_port), api::server_names(&config, &membership.settings)?);
@@ -86,7 +89,7 @@ async fn serve(
             hosts: api::server_names(config, &membership.settings)?.all(),
         },
         service_account_key: Some(membership.keys.service_account.clone()),
-        cluster_cidr: membership.settings.cluster_cidr.clone(),
+        cluster_ranges: membership.settings.pod_ranges()?,
         node_monitor_grace: config.node_monitor_grace,
         local_storage: !config.disabled.contains(&Addon::LocalStorage),
         ..tricorn_controllers::Config::default()
@@ -118,15 +121,18 @@ async fn serve(
 /// Binds the API's port and checks that the store's ports are free, before anything is created.
 async fn bind_api_port(config: &Config) -> Result<TcpListener> {
     let bind_error = |port: u16, flag: &str, error: std::io::Error| {
-        let address = SocketAddr::new(config.bind_address, port);
+        let address = config.store_listen_address(port);
         match error.kind() {
             std::io::ErrorKind::AddrInUse => anyhow!("{address} is taken by another program: stop it, or choose another port with {flag}"),
             _ => anyhow!("listen on {address}: {error}"),
         }
     };
     for (port, flag) in [(config.etcd_port, "--etcd-port"), (config.peer_port, "--peer-port")] {
-        std::net::TcpListener::bind((config.bind_address, port)).map_err(|error| bind_error(port, flag, error))?;
+        std::net::TcpListener::bind(config.store_listen_address(port)).map_err(|error| bind_error(port, flag, error))?;
     }
-    let listener = TcpListener::bind((config.bind_address, config.api_port)).await;
+    let listener = match config.bind_address {
+        Some(address) => TcpListener::bind((address, config.api_port)).await,
+        None => tricorn_net::listen_on_all(config.api_port),
+    };
     listener.map_err(|error| bind_error(config.api_port, "--api-port", error))
 }

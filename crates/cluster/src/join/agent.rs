@@ -26,6 +26,8 @@ const RENEWAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), MAX_CHECK_
 const SERVER_LIST_INTERVAL: Duration = Duration::from_secs(30);
 /// After this the agent continues with the certificates and servers that it has.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The components that run in agents.
+const AGENT_ADDONS: [Addon; 5] = [Addon::Dns, Addon::Network, Addon::NetworkPolicy, Addon::Proxy, Addon::LoadBalancer];
 const JOIN_PATH: &str = "/tricorn/v1/join/agent";
 
 /// What an agent needs to join a cluster.
@@ -33,8 +35,8 @@ const JOIN_PATH: &str = "/tricorn/v1/join/agent";
 pub struct AgentJoinConfig {
     /// The node's name.
     pub name: String,
-    /// The node's address.
-    pub node_ip: IpAddr,
+    /// The node's addresses: one, or one of each family with the primary first.
+    pub node_ips: Vec<IpAddr>,
     /// The agent's data directory.
     pub data_dir: PathBuf,
     /// The API servers from the command line. The cluster supplies the others.
@@ -99,7 +101,7 @@ impl AgentMembership {
 pub async fn join_agent(config: &AgentJoinConfig, stop: &CancellationToken) -> Result<Option<AgentMembership>> {
     let pki = config.data_dir.join("pki");
     if let Some(membership) = load(config, &pki)? {
-        let due = time_until_renewal(config.node_ip, &membership).is_zero();
+        let due = time_until_renewal(&config.node_ips, &membership).is_zero();
         return Ok(Some(if due { try_renew(config, &membership).await.unwrap_or(membership) } else { membership }));
     }
     if config.servers.is_empty() {
@@ -111,7 +113,7 @@ pub async fn join_agent(config: &AgentJoinConfig, stop: &CancellationToken) -> R
 }
 
 /// Keeps the server list and the certificates up to date. Returns when the agent must restart its components: the certificates were renewed
-/// or have expired, or DNS was switched on or off.
+/// or have expired, or one of them was switched on or off.
 pub async fn maintain_membership(config: &AgentJoinConfig, membership: &AgentMembership) -> Result<()> {
     let client = membership.client("node")?;
     tokio::select! {
@@ -120,7 +122,8 @@ pub async fn maintain_membership(config: &AgentJoinConfig, membership: &AgentMem
     }
 }
 
-/// Tracks servers that join and leave, since all of the original ones may be replaced in time. Returns when DNS is switched on or off.
+/// Tracks servers that join and leave, since all of the original ones may be replaced in time. Returns when one of
+/// [`AGENT_ADDONS`] is switched on or off.
 async fn follow_servers(config: &AgentJoinConfig, mut membership: AgentMembership, client: kube::Client) {
     loop {
         let (servers, disabled) = tokio::join!(fetch(&client, "servers"), fetch(&client, "disabled"));
@@ -132,8 +135,9 @@ async fn follow_servers(config: &AgentJoinConfig, mut membership: AgentMembershi
         if (&latest.servers, &latest.disabled) != (&membership.servers, &membership.disabled) {
             let disabled = serde_json::to_string(&latest.disabled).unwrap_or_default();
             tracing::info!(servers = latest.servers.join(","), %disabled, "the list of servers or of disabled components changed");
+            let is_switched = |addon: &Addon| latest.disabled.contains(addon) != membership.disabled.contains(addon);
             match latest.save(config) {
-                Ok(()) if latest.disabled.contains(&Addon::Dns) != membership.disabled.contains(&Addon::Dns) => return,
+                Ok(()) if AGENT_ADDONS.iter().any(is_switched) => return,
                 Ok(()) => membership = latest,
                 Err(error) => tracing::warn!(error = format!("{error:#}"), "failed to save agent.json"),
             }
@@ -153,12 +157,14 @@ async fn fetch<T: DeserializeOwned>(client: &kube::Client, route: &str) -> Optio
 
 /// Returns once the certificates have been renewed, or the node certificate has expired.
 async fn wait_for_renewal(config: &AgentJoinConfig, membership: &AgentMembership) {
+    // A secondary address is asked for only at the start. A server that ignores it would otherwise make the agent restart forever.
+    let primary = config.node_ips.get(..1).unwrap_or_default();
     let mut failures = 0;
     loop {
-        let left = time_until_renewal(config.node_ip, membership);
+        let left = time_until_renewal(primary, membership);
         // If renewal is already due, the last attempt failed.
         tokio::time::sleep(if left.is_zero() { RENEWAL_BACKOFF.delay(failures) } else { left.min(MAX_CHECK_INTERVAL) }).await;
-        if time_until_renewal(config.node_ip, membership).is_zero() {
+        if time_until_renewal(primary, membership).is_zero() {
             // An expired certificate cannot authenticate a renewal, so the agent has to join again.
             if remaining_lifetime(&membership.pki, "node").is_none() || try_renew(config, membership).await.is_some() {
                 return;
@@ -206,7 +212,8 @@ async fn try_renew(config: &AgentJoinConfig, membership: &AgentMembership) -> Op
 fn join_request(config: &AgentJoinConfig, pki: &Path) -> Result<JoinAgentRequest> {
     Ok(JoinAgentRequest {
         name: config.name.clone(),
-        address: config.node_ip.to_string(),
+        address: config.node_ips.first().context("this node has no address: set --node-ip")?.to_string(),
+        secondary_address: config.node_ips.get(1).copied(),
         node_key: load_or_create_key(pki, "node")?,
         serving_key: load_or_create_key(pki, "kubelet")?,
         proxy_key: load_or_create_key(pki, "proxy")?,
@@ -243,11 +250,11 @@ fn remaining_lifetime(pki: &Path, name: &str) -> Option<(Duration, Vec<String>)>
     Some((info.remaining(SystemTime::now())?, info.names))
 }
 
-/// Zero if a certificate is unusable or expires soon, or if the serving certificate lacks the node's address.
-fn time_until_renewal(address: IpAddr, membership: &AgentMembership) -> Duration {
-    let address = address.to_string();
+/// Zero if a certificate is unusable or expires soon, or if the serving certificate lacks one of `addresses`.
+fn time_until_renewal(addresses: &[IpAddr], membership: &AgentMembership) -> Duration {
+    let has_addresses = |names: &[String]| addresses.iter().all(|address| names.contains(&address.to_string()));
     let remaining = ["kubelet", "node", "proxy"].map(|name| match remaining_lifetime(&membership.pki, name) {
-        Some((left, names)) if name != "kubelet" || names.contains(&address) => left.saturating_sub(RENEW_BEFORE),
+        Some((left, names)) if name != "kubelet" || has_addresses(&names) => left.saturating_sub(RENEW_BEFORE),
         _ => Duration::ZERO,
     });
     remaining.into_iter().min().unwrap_or_default()
@@ -310,9 +317,10 @@ mod tests {
             "cluster_dns": "10.43.0.10", "cluster_domain": "cluster.local"}}"#;
         let mut membership: AgentMembership = serde_json::from_str(text).unwrap();
         membership.pki = dir.path().to_owned();
-        assert!(time_until_renewal(address, &membership) > Duration::from_hours(270 * 24));
-        assert!(time_until_renewal(IpAddr::from([10, 0, 0, 2]), &membership).is_zero());
+        assert!(time_until_renewal(&[address], &membership) > Duration::from_hours(270 * 24));
+        assert!(time_until_renewal(&[IpAddr::from([10, 0, 0, 2])], &membership).is_zero());
+        assert!(time_until_renewal(&[address, "fd00::1".parse().unwrap()], &membership).is_zero());
         issue("proxy", RENEW_BEFORE);
-        assert!(time_until_renewal(address, &membership).is_zero());
+        assert!(time_until_renewal(&[address], &membership).is_zero());
     }
 }

@@ -69,9 +69,9 @@ impl JoinClient {
     }
 
     async fn exchange(&self, method: Method, path: &str, body: Option<Vec<u8>>) -> Result<Bytes> {
-        let host = self.server.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+        let host = self.server.host().unwrap_or_default();
         let port = self.server.port_u16().unwrap_or(DEFAULT_API_PORT);
-        let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect((host.as_str(), port)))
+        let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect((host.trim_matches(['[', ']']), port)))
             .await
             .map_err(|_| anyhow!("connecting took longer than {} s", CONNECT_TIMEOUT.as_secs()))?
             .context("connect")?;

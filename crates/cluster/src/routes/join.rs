@@ -82,7 +82,13 @@ pub(super) async fn join_agent(
     }
     let address: IpAddr =
         request.address.parse().map_err(|error| ApiError(StatusCode::BAD_REQUEST, format!("address {:?}: {error}", request.address)))?;
-    state.check_not_a_server_address(&[&request.name, &request.address], peer.ip()).await?;
+    if let Some(secondary) = request.secondary_address.filter(|secondary| secondary.is_ipv4() == address.is_ipv4()) {
+        let text = format!("the addresses {address} and {secondary} are of the same family: give --node-ip one of IPv4 and one of IPv6");
+        return Err(ApiError(StatusCode::BAD_REQUEST, text));
+    }
+    let addresses: Vec<String> = [address].iter().chain(&request.secondary_address).map(ToString::to_string).collect();
+    let hosts: Vec<&str> = [&request.name].into_iter().chain(&addresses).map(String::as_str).collect();
+    state.check_not_a_server_address(&hosts, peer.ip()).await?;
     let bad_request = |error: tricorn_pki::Error| ApiError(StatusCode::BAD_REQUEST, error.to_string());
     let key_hashes = [&request.node_key, &request.serving_key, &request.proxy_key].map(|key| public_key_hash(key));
     let key_hashes = key_hashes.into_iter().collect::<Result<Vec<_>, _>>().map_err(bad_request)?;
@@ -93,7 +99,7 @@ pub(super) async fn join_agent(
         ca_crt: state.keys.ca.certificate_pem().to_owned(),
         node_crt: certify(Profile::client(&node, &[NODES], CERTIFICATE_LIFETIME), &request.node_key)?,
         serving_crt: certify(
-            Profile::server(&node, state.kubelet_sans(&request.name, address), CERTIFICATE_LIFETIME),
+            Profile::server(&node, state.kubelet_sans(&request.name, &addresses), CERTIFICATE_LIFETIME),
             &request.serving_key,
         )?,
         proxy_crt: certify(Profile::client("system:kube-proxy", &[], CERTIFICATE_LIFETIME), &request.proxy_key)?,
@@ -101,7 +107,7 @@ pub(super) async fn join_agent(
         settings: state.settings.clone(),
         disabled: state.disabled.clone(),
     };
-    tracing::info!(node = request.name, %address, "issued certificates to a worker");
+    tracing::info!(node = request.name, address = addresses.join(","), "issued certificates to a worker");
     Ok(Json(response))
 }
 
@@ -171,10 +177,10 @@ impl RouteState {
 
     /// The subject alternative names of a kubelet's serving certificate. A name that matches a wildcard of the API server is left out,
     /// since it may lead to a server; servers connect to kubelets by address.
-    fn kubelet_sans(&self, name: &str, address: IpAddr) -> Vec<String> {
+    fn kubelet_sans(&self, name: &str, addresses: &[String]) -> Vec<String> {
         let wildcard = name.split_once('.').map(|(_, zone)| canonical_host(&format!("*.{zone}")));
         let is_free = self.serving_names.iter().all(|host| Some(canonical_host(host)) != wildcard);
-        is_free.then(|| name.to_owned()).into_iter().chain([address.to_string()]).collect()
+        is_free.then(|| name.to_owned()).into_iter().chain(addresses.iter().cloned()).collect()
     }
 }
 
@@ -202,7 +208,8 @@ mod tests {
         keys: [&String; 3],
     ) -> (u16, String) {
         let [node_key, serving_key, proxy_key] = keys.map(Clone::clone);
-        let request = JoinAgentRequest { name: name.into(), address: address.into(), node_key, serving_key, proxy_key };
+        let request =
+            JoinAgentRequest { name: name.into(), address: address.into(), secondary_address: None, node_key, serving_key, proxy_key };
         match join_agent(State(state.clone()), Extension(user), Extension(SocketAddr::from((peer, 40_000))), Json(request)).await {
             Ok(_) => (200, String::new()),
             Err(ApiError(code, text)) => (code.as_u16(), text),
@@ -234,7 +241,7 @@ mod tests {
         }
         let user = || UserInfo::new("tricorn:joiner:1", [AGENT_JOINERS]);
         assert_eq!(join(&state, user(), "w1", "10.0.0.1", [&key; 3]).await, (200, String::new()));
-        let hosts = |name| state.kubelet_sans(name, IpAddr::from([10, 0, 0, 1])).join(" ");
+        let hosts = |name| state.kubelet_sans(name, &["10.0.0.1".to_owned()]).join(" ");
         assert_eq!(["w1.example.org", "api.k8s.example.org"].map(hosts), ["w1.example.org 10.0.0.1", "10.0.0.1"]);
         // A worker on the machine of the server `b`.
         for (name, address, code) in
@@ -242,6 +249,25 @@ mod tests {
         {
             assert_eq!(join_from([10, 0, 0, 12], &state, user(), name, address, [&key; 3]).await.0, code, "{name} at {address}");
         }
+        state.store.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_secondary_address_is_checked_and_certified_like_the_primary() {
+        let (state, key) = (test_state().await, new_key().unwrap().1);
+        let certified = async |secondary: &str| {
+            let [node_key, serving_key, proxy_key] = [&key; 3].map(Clone::clone);
+            let (address, secondary_address) = ("FD00:0::1".to_owned(), secondary.parse().ok());
+            let request = JoinAgentRequest { name: "w1".into(), address, secondary_address, node_key, serving_key, proxy_key };
+            let (user, peer) = (UserInfo::new("tricorn:joiner:1", [AGENT_JOINERS]), SocketAddr::from(([10, 0, 0, 1], 40_000)));
+            match join_agent(State(state.clone()), Extension(user), Extension(peer), Json(request)).await {
+                Ok(Json(response)) => tricorn_pki::certificate_info(&response.serving_crt).unwrap().names.join(" "),
+                Err(ApiError(code, _)) => code.as_u16().to_string(),
+            }
+        };
+        assert_eq!(certified("10.0.0.1").await, "w1 fd00::1 10.0.0.1");
+        assert_eq!(certified("10.0.0.12").await, "409", "the address of a server");
+        assert_eq!(certified("fd00::2").await, "400");
         state.store.shutdown().await.unwrap();
     }
 

@@ -50,9 +50,9 @@ pub struct Args {
     /// IP address at which others reach this server [default: --bind-address, or the source address of the default route]
     #[arg(long, env = "TRICORN_ADVERTISE_ADDRESS")]
     advertise_address: Option<IpAddr>,
-    /// IP address to listen on
-    #[arg(long, env = "TRICORN_BIND_ADDRESS", default_value = "0.0.0.0")]
-    bind_address: IpAddr,
+    /// IP address to listen on [default: all addresses]
+    #[arg(long, env = "TRICORN_BIND_ADDRESS")]
+    bind_address: Option<IpAddr>,
     /// Port of the Kubernetes API; must be the same on all servers
     #[arg(long, env = "TRICORN_API_PORT", default_value_t = 6443)]
     api_port: u16,
@@ -65,14 +65,14 @@ pub struct Args {
     /// Additional host name or IP address for this server's certificate (repeatable)
     #[arg(long, env = "TRICORN_TLS_SAN", value_delimiter = ',')]
     tls_san: Vec<String>,
-    /// Pod address range of a new cluster
-    #[arg(long, env = "TRICORN_CLUSTER_CIDR", default_value = "10.42.0.0/16")]
-    cluster_cidr: String,
-    /// Service address range of a new cluster
-    #[arg(long, env = "TRICORN_SERVICE_CIDR", default_value = "10.43.0.0/16")]
-    service_cidr: String,
+    /// Pod address range of a new cluster. For dual stack, one of each family, the primary first: 10.42.0.0/16,fd00:42::/56
+    #[arg(long, env = "TRICORN_CLUSTER_CIDR", value_delimiter = ',', default_value = "10.42.0.0/16")]
+    cluster_cidr: Vec<String>,
+    /// Service address range of a new cluster, with the families of --cluster-cidr: 10.43.0.0/16,fd00:43::/112
+    #[arg(long, env = "TRICORN_SERVICE_CIDR", value_delimiter = ',', default_value = "10.43.0.0/16")]
+    service_cidr: Vec<String>,
     /// DNS address of a new cluster. An address outside --service-cidr selects an external DNS server [default: the tenth address of
-    /// --service-cidr]
+    /// the first --service-cidr]
     #[arg(long, env = "TRICORN_CLUSTER_DNS")]
     cluster_dns: Option<IpAddr>,
     /// DNS domain of a new cluster
@@ -142,10 +142,12 @@ impl Args {
         }
         let advertise_address = match (self.advertise_address, self.bind_address) {
             (Some(address), _) => address,
-            (None, bound) if !bound.is_unspecified() => bound,
+            (None, Some(bound)) if !bound.is_unspecified() => bound,
             (None, _) => default_route_address("--advertise-address")?,
         };
-        let cluster_dns = self.cluster_dns.map_or_else(|| server::default_cluster_dns(&self.service_cidr), Ok)?;
+        let [cluster_cidr, service_cidr] =
+            [&self.cluster_cidr, &self.service_cidr].map(|ranges| ranges.iter().map(|range| range.trim()).collect::<Vec<_>>().join(","));
+        let cluster_dns = self.cluster_dns.map_or_else(|| server::default_cluster_dns(&service_cidr), Ok)?;
         let config = server::Config {
             join: ServerJoinConfig {
                 name,
@@ -163,8 +165,8 @@ impl Args {
             peer_port: self.peer_port,
             tls_san: self.tls_san,
             settings: NetworkSettings {
-                cluster_cidr: self.cluster_cidr,
-                service_cidr: self.service_cidr,
+                cluster_cidr,
+                service_cidr,
                 cluster_dns: cluster_dns.to_string(),
                 cluster_domain: self.cluster_domain,
             },

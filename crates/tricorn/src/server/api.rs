@@ -3,29 +3,43 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use tricorn_apiserver::ApiServerConfig;
 use tricorn_cluster::join::ServerMembership;
 use tricorn_cluster::protocol::{Addon, NetworkSettings};
 use tricorn_cluster::routes::{RouteState, router};
 use tricorn_cluster::{ClusterKeys, JoinTokens, ServerCertificates, ServerNames};
-use tricorn_meta::ServiceAddresses;
+use tricorn_meta::IpFamily;
 use tricorn_pki::{Authorities, ClientAuth, client_config, server_config};
 use tricorn_store::Store;
 
 use super::config::Config;
-use super::networks::ipv4_network;
+use super::networks::api_service_address;
+use crate::process::host::default_route_address_of;
 use crate::process::open_files;
 
 /// The names for which the server's certificate must be valid.
 pub fn server_names(config: &Config, settings: &NetworkSettings) -> Result<ServerNames> {
-    let (network, prefix_bits) = ipv4_network(&settings.service_cidr, "--service-cidr")?;
     Ok(ServerNames {
         name: config.join.name.clone(),
         address: config.advertise_address,
-        service: IpAddr::from(ServiceAddresses::new(network, prefix_bits).first()),
+        service: api_service_address(&settings.service_cidr)?,
         domain: settings.cluster_domain.clone(),
         extra_sans: config.tls_san.clone(),
+    })
+}
+
+/// The address at which pods reach this server. Like the Service `kubernetes`, it is of the cluster's primary family.
+pub fn endpoint_address(config: &Config, settings: &NetworkSettings) -> Result<IpAddr> {
+    let (advertised, family) = (config.advertise_address, IpFamily::of(api_service_address(&settings.service_cidr)?));
+    if IpFamily::of(advertised) == family || advertised.is_loopback() {
+        return Ok(advertised);
+    }
+    default_route_address_of(family).filter(|_| config.bind_address.is_none()).with_context(|| {
+        format!(
+            "pods reach the API over {family}, the family of the first --service-cidr, but this server advertises {advertised}: set \
+             --advertise-address, and --bind-address if it is given, to an {family} address"
+        )
     })
 }
 
@@ -39,11 +53,16 @@ pub fn api_config(
     let ServerMembership { keys, settings, .. } = membership;
     let tokens = JoinTokens::new(store.clone(), keys.ca.hash());
     let kubelet_tls = client_config(keys.ca.certificate_pem(), Some(certificates.kubelet_client.clone()), &["http/1.1"])?;
-    let mut api = config.api.apply_to(ApiServerConfig::new(config.advertise_address, config.api_port, keys.service_account.clone()));
+    // The server is a member already, and the others may need its vote.
+    let address = endpoint_address(config, settings).unwrap_or_else(|error| {
+        tracing::warn!(error = format!("{error:#}"), "this server is not an endpoint of the Service kubernetes");
+        config.advertise_address
+    });
+    let mut api = config.api.apply_to(ApiServerConfig::new(address, config.api_port, keys.service_account.clone()));
     api.name.clone_from(&config.join.name);
     // The remaining quarter is for the etcd API and for streams to kubelets.
     api.max_connections = open_files::connection_limit(api.max_connections, 12);
-    (api.service_network, api.service_prefix_bits) = ipv4_network(&settings.service_cidr, "--service-cidr")?;
+    api.service_ranges = settings.service_ranges()?;
     api.cluster_dns = settings.cluster_dns.parse().ok();
     api.reserve_cluster_dns = !config.disabled.contains(&Addon::Dns);
     api.token_authenticator = Some(Arc::new(tokens.clone()));

@@ -1,6 +1,6 @@
 //! The settings of a server, after its flags have been parsed.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ pub struct Config {
     pub join: ServerJoinConfig,
     /// The address at which others reach it.
     pub advertise_address: IpAddr,
-    /// The address to listen on.
-    pub bind_address: IpAddr,
+    /// The address to listen on; `None` for all.
+    pub bind_address: Option<IpAddr>,
     /// The port of the Kubernetes API.
     pub api_port: u16,
     /// The port of the etcd API.
@@ -47,6 +47,14 @@ pub struct Config {
     pub cache_bytes: usize,
     /// The settings of the Kubernetes API.
     pub api: ApiSettings,
+}
+
+impl Config {
+    /// Where a port of the store listens. Members and clients use the advertised address, so its family is enough.
+    pub(super) fn store_listen_address(&self, port: u16) -> SocketAddr {
+        let any: IpAddr = if self.advertise_address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        SocketAddr::new(self.bind_address.unwrap_or(any), port)
+    }
 }
 
 /// The API server's settings that come from flags. [`ApiServerConfig`] documents each.

@@ -1,6 +1,5 @@
 //! The settings of a server's store member and of its etcd API.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -31,7 +30,7 @@ pub fn store_config(config: &Config, membership: &ServerMembership, certificates
     store.bootstrap = membership.bootstrap.clone();
     store.peer_urls = vec![config.join.peer_url.clone()];
     store.client_urls = vec![https_url(config.advertise_address, config.etcd_port)];
-    store.peer_listen = PeerListen::Addresses(vec![SocketAddr::new(config.bind_address, config.peer_port)]);
+    store.peer_listen = PeerListen::Addresses(vec![config.store_listen_address(config.peer_port)]);
     store.peer_tls = Some(peer_tls);
     store.quota_bytes = config.quota_bytes;
     store.auto_compaction = config.auto_compaction;
@@ -55,7 +54,7 @@ pub async fn serve_etcd_api(
     let clients = ClientAuth::Required(Authorities::new(keys.etcd_ca.certificate_pem())?);
     let defaults = EtcdApiConfig::default();
     let etcd_config = EtcdApiConfig {
-        listen: vec![tricorn_etcd_api::Address::Tcp(SocketAddr::new(config.bind_address, config.etcd_port))],
+        listen: vec![tricorn_etcd_api::Address::Tcp(config.store_listen_address(config.etcd_port))],
         tls: Some(Arc::new(server_config(certificates.server.clone(), &clients, &[])?)),
         client_cert_auth: true,
         max_request_bytes: config.limits.request_bytes,
