@@ -200,10 +200,10 @@ mod tests {
         let objects = bootstrap_objects();
         let count = |kind: &str| objects.iter().filter(|o| o["kind"] == kind).count();
         let own = BUILTIN_CONTROLLERS.lines().filter(|line| line.starts_with("role ")).count();
-        assert_eq!((count("ClusterRole"), count("Role"), count("RoleBinding")), (69 + own, 8, 8));
+        assert_eq!((count("ClusterRole"), count("Role"), count("RoleBinding")), (70 + own, 8, 8));
         let of_controllers = |o: &&Value| o["metadata"]["name"].as_str().is_some_and(|n| n.starts_with("system:controller:"));
         let controllers = objects.iter().filter(of_controllers).filter(|o| o["kind"] == "ClusterRoleBinding").count();
-        assert_eq!((count("ClusterRoleBinding"), controllers), (50 + own, 38 + own));
+        assert_eq!((count("ClusterRoleBinding"), controllers), (51 + own, 38 + own));
         for binding in objects.iter().filter(|o| o["roleRef"].is_object()) {
             let role =
                 objects.iter().find(|r| r["kind"] == binding["roleRef"]["kind"] && r["metadata"]["name"] == binding["roleRef"]["name"]);
