@@ -9,6 +9,9 @@ use tricorn_meta::{FieldError, names};
 use crate::validation::addresses::{allow_existing_legacy_addresses, cidr, ip, validate_not_special};
 use crate::validation::{ErrorList, Field, metadata};
 
+/// Each node has an iptables rule for each port with each external IP and each source range.
+const MAX_EXTERNAL_RULES: usize = 100_000;
+
 /// Derives `clusterIPs` from `clusterIP`. The IP families depend on the cluster, so the allocator defaults them.
 pub(super) fn prepare(service: &mut Value) {
     let address = text(service, "spec.clusterIP").to_owned();
@@ -110,6 +113,12 @@ pub(super) fn validate(object: &Field<'_>, errors: &mut ErrorList) {
     kind.require_one_of(&["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"], errors);
     validate_load_balancer_fields(object, errors);
     validate_traffic_policy(&spec, errors);
+    // A larger Service that is already stored must still be able to lose its finalizers.
+    let rules = spec.get("ports").len() * (spec.get("externalIPs").len() + spec.get("loadBalancerSourceRanges").len());
+    if rules > MAX_EXTERNAL_RULES && !object.at("metadata.deletionTimestamp").is_set() {
+        let detail = format!("ports times externalIPs and loadBalancerSourceRanges are {rules}, and may be at most {MAX_EXTERNAL_RULES}");
+        spec.get("ports").forbidden(&detail, errors);
+    }
 }
 
 fn validate_external_name(spec: &Field<'_>, errors: &mut ErrorList) {

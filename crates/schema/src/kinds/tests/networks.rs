@@ -6,6 +6,15 @@ fn services() -> Fixture {
 }
 
 #[test]
+fn a_service_that_needs_too_many_rules_is_refused() {
+    let ports: Vec<Value> = (1..=500).map(|port| json!({"name": format!("p{port}"), "port": port})).collect();
+    let service =
+        |count: u8| json!({"spec": {"ports": ports, "externalIPs": (1..=count).map(|n| format!("192.0.2.{n}")).collect::<Vec<_>>()}});
+    services().accepts(&[service(200)]);
+    services().rejects(&[(service(201), "spec.ports: Forbidden: ports times externalIPs and loadBalancerSourceRanges are 100500")]);
+}
+
+#[test]
 fn services_have_ports_types_and_addresses() {
     let spec = |s: Value| json!({"spec": s});
     services().accepts(&[
