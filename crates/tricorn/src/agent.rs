@@ -112,7 +112,15 @@ async fn serve(config: &Config, membership: &AgentMembership, stop: Cancellation
     let informers = Informers::new(client.clone(), shutdown.clone());
     let mut tasks = tokio::task::JoinSet::new();
     let dns_address = dns.as_ref().map(|dns| dns.address.ip());
-    let shared = network::Shared { config, membership, node_addresses, dns_address, informers: &informers, shutdown: &shutdown };
+    let shared = network::Shared {
+        config,
+        membership,
+        node_addresses,
+        dns_address,
+        cni_bin_dir: &kubelet.cni_bin_dir,
+        informers: &informers,
+        shutdown: &shutdown,
+    };
     let network = Network::start(shared, &mut tasks)?;
     if let Some(dns) = dns {
         let (recorder, recording) = Recorder::new(client.clone(), "cluster-dns", &config.join.name, shutdown.clone());

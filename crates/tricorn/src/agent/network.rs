@@ -43,6 +43,8 @@ pub struct Shared<'a> {
     pub node_addresses: &'a [IpAddr],
     /// The address at which this node serves cluster DNS, if it does.
     pub dns_address: Option<IpAddr>,
+    /// The directory of the CNI plugins.
+    pub cni_bin_dir: &'a Path,
     /// The informers of the user `system:kube-proxy`.
     pub informers: &'a Informers,
     /// Stops the parts. Their routes and rules stay.
@@ -52,7 +54,7 @@ pub struct Shared<'a> {
 impl Network {
     /// Adds the parts' loops to `tasks`.
     pub fn start(shared: Shared<'_>, tasks: &mut JoinSet<()>) -> Result<Self> {
-        let Shared { config, membership, node_addresses, dns_address, informers, shutdown } = shared;
+        let Shared { config, membership, node_addresses, dns_address, cni_bin_dir, informers, shutdown } = shared;
         let is_on = |addon| !membership.disabled.contains(&addon);
         let (name, cluster_ranges) = (&config.join.name, membership.settings.pod_ranges()?);
         let (readiness, mut registry) = (Readiness::default(), Registry::default());
@@ -60,12 +62,7 @@ impl Network {
 
         let mut enforcer = None;
         if is_on(Addon::Network) && is_on(Addon::NetworkPolicy) {
-            let settings = PolicyConfig {
-                node_name: name.clone(),
-                node_addresses: node_addresses.to_vec(),
-                cluster_ranges: cluster_ranges.clone(),
-                dns_address,
-            };
+            let settings = PolicyConfig { node_name: name.clone(), cluster_ranges: cluster_ranges.clone(), dns_address };
             let (client, reporter) = (membership.client("proxy")?, readiness.component("NetworkPolicy enforcement"));
             let (handle, enforcing) = policy::start(settings, informers.clone(), client, reporter, &mut registry, shutdown.clone());
             tasks.spawn(enforcing);
@@ -81,9 +78,12 @@ impl Network {
                 cluster_ranges: cluster_ranges.clone(),
                 cni_conf_dir: cni_dir.join("conf"),
                 cni_state_dir: cni_dir.join("state"),
+                cni_bin_dir: cni_bin_dir.to_owned(),
+                dns_address,
                 mtu: config.pod_mtu,
             };
-            tasks.spawn(pods::run(settings, informers.clone(), readiness.component("the pod network"), shutdown.clone()));
+            let (client, reporter) = (membership.client("node")?, readiness.component("the pod network"));
+            tasks.spawn(pods::run(settings, informers.clone(), client, reporter, shutdown.clone()));
         } else {
             let removal = async move { pods::cleanup(&cni_dir.join("conf")).await };
             tasks.spawn(clean_up(readiness.component("the removal of the built-in pod network"), removal));
