@@ -9,6 +9,7 @@ pub mod load_balancer;
 pub mod pods;
 pub mod policy;
 mod readiness;
+pub mod testing;
 
 pub use error::{Error, Result};
 pub use readiness::{Readiness, ReadinessReporter};
