@@ -21,12 +21,14 @@ use crate::hosts::control;
 use crate::hosts::host;
 use crate::hosts::{Hosts, HostsConfig};
 use crate::network::Network;
+use crate::network::client::CLIENT;
 use crate::network::dialer::Dialer;
+use crate::network::layout::Layout;
 use crate::progress::Progress;
 use crate::state::{ClusterState, HostRecord, Mode, StateFile};
 pub use access::ApiAccess;
 pub use forwarder::Forwarder;
-pub use images::{build_images, busybox_path};
+pub use images::{build_images, build_program_image, busybox_path};
 use launch::API_PORT;
 pub use preflight::{is_root, preflight};
 pub use status::{HostStatus, Status, status};
@@ -47,8 +49,12 @@ pub struct ClusterConfig {
     pub workers: u8,
     /// Whether hosts are namespaces or processes on loopback.
     pub mode: Mode,
-    /// The hosts' /24 network.
+    /// The hosts' first /24 subnet.
     pub subnet: Ipv4Addr,
+    /// The shape of the hosts' network.
+    pub layout: Layout,
+    /// The components to disable, as `tricorn server --disable` names them.
+    pub disabled: Vec<String>,
     /// The API's port on 127.0.0.1. 0 picks a free one.
     pub api_port: u16,
     /// Extra flags for `tricorn server`.
@@ -80,6 +86,8 @@ impl ClusterConfig {
             workers: if root { 2 } else { 0 },
             mode: if root { Mode::Namespaces } else { Mode::Loopback },
             subnet: Ipv4Addr::new(172, 30, 0, 0),
+            layout: Layout::default(),
+            disabled: Vec::new(),
             api_port: API_PORT,
             server_args: Vec::new(),
             agent_args: Vec::new(),
@@ -97,6 +105,7 @@ impl ClusterConfig {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Serving,
+    NodeRegistered,
     NodeReady,
     NodeNotReady,
 }
@@ -105,6 +114,16 @@ impl Condition {
     /// Whether the condition needs the host's main process to be running.
     fn needs_host(self) -> bool {
         self != Self::NodeNotReady
+    }
+
+    /// What is being waited for.
+    fn describe(self, host: &str) -> String {
+        match self {
+            Self::Serving => format!("{host} to be ready"),
+            Self::NodeRegistered => format!("node {host} to register"),
+            Self::NodeReady => format!("node {host} to be Ready"),
+            Self::NodeNotReady => format!("node {host} to be NotReady"),
+        }
     }
 }
 
@@ -117,7 +136,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster and waits until every server and worker is ready. On failure only its data and logs remain.
+    /// Starts a cluster and waits until every server and worker is ready; without the built-in `network`, until the workers have
+    /// registered. On failure only its data and logs remain.
     pub fn start(config: ClusterConfig, progress: &dyn Progress) -> BoxFuture<'_, Result<Self>> {
         Box::pin(Self::start_inner(config, progress))
     }
@@ -149,7 +169,8 @@ impl Cluster {
         config.data_dir = file.dir().to_owned();
         config.binary = config.binary.canonicalize().map_err(|e| Error::io(format!("find {}", config.binary.display()), e))?;
         let (dir, id) = (file.dir(), file.id());
-        let hosts = launch::plan(&config, dir, &id, &Network::new(&id, config.subnet));
+        let network = Network::new(&id, config.subnet, config.layout);
+        let hosts = launch::plan(&config, dir, &id, &network);
         if config.workers > 0 {
             write_registries(&launch::registries_file(dir), config.registries.as_deref())?;
             progress.step("Building the test images");
@@ -158,11 +179,16 @@ impl Cluster {
         }
         progress.step("Creating the network");
         let servers = hosts.iter().take(config.servers.into()).map(|h| h.address).collect();
-        let hosts_config = HostsConfig { mode: config.mode, subnet: config.subnet, restart: config.restart };
+        let hosts_config = HostsConfig { mode: config.mode, subnet: config.subnet, layout: config.layout, restart: config.restart };
         let mut forwarder = None;
         let hosts = Hosts::create_locked(file, lock, &hosts_config, hosts, async |dialer| {
             let api = match hosts_config.mode {
-                Mode::Namespaces => forwarder.insert(Forwarder::start(config.api_port, servers, dialer).await?).address(),
+                Mode::Namespaces => {
+                    let forwarder = forwarder.insert(Forwarder::start(config.api_port, servers, dialer).await?);
+                    // The same kubeconfig then works on the machine and on the client.
+                    forwarder.also_listen_in(Network::netns_path(&network.netns(CLIENT)))?;
+                    forwarder.address()
+                }
                 Mode::Loopback => SocketAddr::from((Ipv4Addr::LOCALHOST, API_PORT)),
             };
             Ok(format!("https://{api}"))
@@ -193,9 +219,12 @@ impl Cluster {
             progress.step(&format!("Starting worker {} ({})", worker.name, worker.address));
             control::start(self.file(), &worker.name).await?;
         }
+        // Without the built-in network, a node is NotReady until the user installs a CNI plugin.
+        let has_network = !self.config.disabled.iter().any(|component| component == "network");
+        let condition = if has_network { Condition::NodeReady } else { Condition::NodeRegistered };
         for worker in &workers {
-            progress.step(&format!("Waiting for node {} to be Ready", worker.name));
-            self.node_ready(&worker.name, true).await?;
+            progress.step(&format!("Waiting for {}", condition.describe(&worker.name)));
+            self.wait(&worker.name, condition).await?;
         }
         Ok(())
     }
@@ -207,7 +236,7 @@ impl Cluster {
 
     /// The network of its hosts.
     pub fn network(&self) -> Network {
-        Network::new(&self.file().id(), self.config.subnet)
+        Network::new(&self.file().id(), self.config.subnet, self.config.layout)
     }
 
     /// The data directory.
@@ -265,11 +294,7 @@ impl Cluster {
             self.export_files(host)?;
             let Err(problem) = self.check(condition, &state, host).await else { return self.export_files(host) };
             if started.elapsed() > self.config.deadline {
-                let what = match condition {
-                    Condition::Serving => format!("{name} to be ready"),
-                    Condition::NodeReady => format!("node {name} to be Ready"),
-                    Condition::NodeNotReady => format!("node {name} to be NotReady"),
-                };
+                let what = condition.describe(name);
                 let hint_text = format!("{problem}; see {}/logs", self.dir().display());
                 return Err(Error::Timeout { what, after: self.config.deadline, hint_text });
             }
@@ -291,7 +316,7 @@ impl Cluster {
     async fn check(&self, condition: Condition, state: &ClusterState, host: &HostRecord) -> std::result::Result<(), String> {
         let access = self.access().map_err(|e| e.to_string())?;
         if condition == Condition::Serving {
-            return match access.get(host.address.into(), "/readyz", REQUEST_TIMEOUT).await {
+            return match access.get(host.address, "/readyz", REQUEST_TIMEOUT).await {
                 Ok((200, _)) => Ok(()),
                 Ok((code, body)) => {
                     let excerpt: String = String::from_utf8_lossy(&body).chars().take(200).collect();
@@ -302,9 +327,10 @@ impl Cluster {
         }
         let mut last = "no server responds".to_owned();
         for server in state.servers() {
-            match access.json(server.address.into(), &format!("/api/v1/nodes/{}", host.name), REQUEST_TIMEOUT).await {
+            match access.json(server.address, &format!("/api/v1/nodes/{}", host.name), REQUEST_TIMEOUT).await {
+                Ok(_) if condition == Condition::NodeRegistered => return Ok(()),
                 Ok(node) if is_ready(&node) == (condition == Condition::NodeReady) => return Ok(()),
-                Ok(node) => return Err(if is_ready(&node) { "it is Ready" } else { "it is NotReady" }.to_owned()),
+                Ok(node) => return Err(describe_readiness(&node)),
                 Err(e) => last = e.to_string(),
             }
         }
@@ -351,16 +377,18 @@ fn open(config: &ClusterConfig) -> Result<(StateFile, Flock<std::fs::File>)> {
     Ok((file, lock))
 }
 
-/// Refuses a data directory whose cluster has a different server count, mode or subnet.
+/// Refuses a data directory whose cluster has a different server count, mode or addresses.
 fn check_topology(file: &StateFile, old: &ClusterState, config: &ClusterConfig) -> Result<()> {
     let servers = old.servers().count();
     let data = old.servers().any(|s| launch::known_server(file.dir(), &s.name));
-    if !data || (servers == usize::from(config.servers) && old.mode == config.mode && old.subnet == config.subnet) {
+    let same_addresses =
+        (old.subnet, old.layout.subnets, old.layout.families) == (config.subnet, config.layout.subnets, config.layout.families);
+    if !data || (servers == usize::from(config.servers) && old.mode == config.mode && same_addresses) {
         return Ok(());
     }
     let problem = format!(
-        "holds a cluster of {servers} servers on {} ({} mode): use the same options, or choose another --data-dir",
-        old.subnet, old.mode
+        "holds a cluster of {servers} servers on {} ({} mode, --subnets {}, --ip-families {}): use the same options, or choose another --data-dir",
+        old.subnet, old.mode, old.layout.subnets, old.layout.families
     );
     Err(Error::DataDir { dir: file.dir().to_owned(), problem })
 }
@@ -374,10 +402,17 @@ fn write_registries(path: &Path, text: Option<&str>) -> Result<()> {
     }
 }
 
+fn ready_condition(node: &serde_json::Value) -> Option<&serde_json::Value> {
+    node.pointer("/status/conditions")?.as_array()?.iter().find(|condition| condition["type"] == "Ready")
+}
+
 fn is_ready(node: &serde_json::Value) -> bool {
-    node.pointer("/status/conditions")
-        .and_then(|c| c.as_array())
-        .is_some_and(|conditions| conditions.iter().any(|c| c["type"] == "Ready" && c["status"] == "True"))
+    ready_condition(node).is_some_and(|condition| condition["status"] == "True")
+}
+
+fn describe_readiness(node: &serde_json::Value) -> String {
+    let why = ready_condition(node).and_then(|condition| condition["message"].as_str()).unwrap_or("no reason is given");
+    if is_ready(node) { "it is Ready".to_owned() } else { format!("it is NotReady: {why}") }
 }
 
 /// The kubeconfig with every cluster's server set to `url`.
@@ -430,13 +465,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = StateFile::new(dir.path()).unwrap();
         let mut config = ClusterConfig::new(dir.path(), "/bin/true");
-        let network = Network::new(&file.id(), config.subnet);
+        let network = Network::new(&file.id(), config.subnet, config.layout);
         let state = ClusterState {
             format: FORMAT,
             version: "0".into(),
             id: file.id(),
             mode: config.mode,
             subnet: config.subnet,
+            layout: config.layout,
             api: String::new(),
             supervisor: None,
             hosts: launch::plan(&config, dir.path(), &file.id(), &network),
@@ -446,6 +482,10 @@ mod tests {
         assert!(check_topology(&file, &state, &config).is_ok());
         std::fs::create_dir(dir.path().join("s1")).unwrap();
         std::fs::write(dir.path().join("s1/server.json"), "").unwrap();
+        assert!(check_topology(&file, &state, &config).is_err());
+        (config.servers, config.layout.mtu) = (3, 1400);
+        assert!(check_topology(&file, &state, &config).is_ok());
+        config.layout.subnets = 2;
         assert!(check_topology(&file, &state, &config).is_err());
     }
 }

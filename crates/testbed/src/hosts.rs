@@ -5,6 +5,7 @@ pub(crate) mod control;
 pub(crate) mod host;
 mod supervisor;
 
+use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
@@ -17,7 +18,9 @@ use tokio_util::sync::CancellationToken;
 use self::clean::clean;
 use crate::error::{Error, Result};
 use crate::network::Network;
+use crate::network::client::{self, CLIENT};
 use crate::network::dialer::Dialer;
+use crate::network::layout::{self, Layout};
 use crate::network::resolver::Resolver;
 use crate::state::{ClusterState, FORMAT, HostRecord, Mode, StateFile};
 use crate::system::process::ProcessId;
@@ -40,8 +43,10 @@ pub struct Hosts {
 pub struct HostsConfig {
     /// Whether hosts are namespaces or processes on loopback.
     pub mode: Mode,
-    /// The hosts' /24 network.
+    /// The hosts' first /24 subnet.
     pub subnet: Ipv4Addr,
+    /// The shape of the hosts' network.
+    pub layout: Layout,
     /// Whether to restart a main process that exits by itself.
     pub restart: bool,
 }
@@ -54,7 +59,7 @@ impl Hosts {
         let file = StateFile::new(dir)?;
         let lock = file.supervise()?;
         clean(&file).await?;
-        let hosts = hosts(&Network::new(&file.id(), config.subnet));
+        let hosts = hosts(&Network::new(&file.id(), config.subnet, config.layout));
         let created = Self::create_locked(&file, lock, &config, hosts, |_| async { Ok(String::new()) }).await;
         if created.is_err() {
             let _ = clean(&file).await;
@@ -78,16 +83,19 @@ impl Hosts {
             }
         }
         let id = file.id();
-        let network = Network::new(&id, config.subnet);
+        let network = Network::new(&id, config.subnet, config.layout);
         let mut resolver = None;
         let hub = match config.mode {
             Mode::Namespaces => {
+                config.layout.validate(config.subnet)?;
                 network.create().await?;
+                client::create(&network, dir).await?;
+                let mut addresses = HashMap::from([(CLIENT.to_owned(), layout::list(network.addresses(0, client::NUMBER)))]);
                 for host in &hosts {
-                    network.attach(&host.name, host.address).await?;
+                    network.attach(&host.name, host.link, &host.addresses()).await?;
+                    addresses.insert(host.name.clone(), host.addresses());
                 }
-                let addresses = hosts.iter().map(|host| (host.name.clone(), host.address)).collect();
-                resolver = Some(Resolver::start(&network, addresses)?);
+                resolver = Some(Resolver::start(&network, &addresses)?);
                 Some(Network::netns_path(&network.hub()))
             }
             Mode::Loopback => None,
@@ -99,6 +107,7 @@ impl Hosts {
             id,
             mode: config.mode,
             subnet: config.subnet,
+            layout: config.layout,
             api: open_api(dialer.clone()).await?,
             supervisor: ProcessId::of(std::process::id() as i32),
             hosts,

@@ -15,17 +15,20 @@ mod state;
 mod system;
 
 pub use cluster::{
-    ApiAccess, Cluster, ClusterConfig, Forwarder, HostStatus, Status, build_images, busybox_path, is_root, preflight, status,
+    ApiAccess, Cluster, ClusterConfig, Forwarder, HostStatus, Status, build_images, build_program_image, busybox_path, is_root, preflight,
+    status,
 };
 pub use error::{Error, Result};
 pub use hosts::clean::clean;
 pub use hosts::control::{
-    cut, cut_power, delay, drop_packets, exec_command, heal, kill, load, partition, pause, restart, resume, start, stop,
+    cut, cut_power, delay, drop_packets, exec_command, heal, kill, kill_processes, load, partition, pause, restart, resume, start, stop,
 };
 pub use hosts::host::{EXIT_LOG_PREFIX, Host};
 pub use hosts::{Hosts, HostsConfig};
+pub use network::client::CLIENT;
 pub use network::delay::Delay;
 pub use network::dialer::Dialer;
+pub use network::layout::{IpFamilies, Layout};
 pub use network::{Cut, Network};
 pub use progress::{Progress, Silent};
 pub use state::{ClusterState, Desired, HostRecord, Mode, Role, StateFile};

@@ -1,23 +1,31 @@
-//! The private network of a cluster: a bridge in its own namespace, with a veth pair to each host.
+//! The private network of a cluster: a bridge for each subnet, with a veth pair to each host. The bridges share a namespace, which is
+//! the router between them. It knows only its own subnets, so it has no route to a pod.
 //!
 //! None of it is in the machine's network namespace. So several clusters can use the same addresses, and deleting the namespaces deletes
-//! the bridge, links, addresses and filter rules.
+//! the bridges, links, addresses and filter rules.
 
+pub(crate) mod client;
 pub(crate) mod delay;
 pub(crate) mod dialer;
+mod filter;
+pub(crate) mod layout;
+mod links;
 mod nfqueue;
 pub(crate) mod resolver;
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
+use self::layout::Layout;
 use crate::error::{Error, Result};
+use crate::state::HostRecord;
 use crate::system::command::{run, run_with};
 
-const BRIDGE: &str = "br0";
+/// The last number of a bridge's own addresses: the gateway and DNS resolver of its subnet.
+pub(crate) const GATEWAY: u8 = 1;
 
 /// A network partition between one host and another, or all others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,11 +47,12 @@ impl Cut {
     }
 }
 
-/// The namespaces, bridge and links of one cluster.
+/// The namespaces, bridges and links of one cluster.
 #[derive(Clone, Debug)]
 pub struct Network {
     id: String,
     subnet: Ipv4Addr,
+    layout: Layout,
 }
 
 /// The lock to hold while creating or removing namespaces: concurrent `ip netns` commands race to set up /run/netns.
@@ -52,16 +61,27 @@ pub(crate) fn netns_lock() -> Result<Flock<std::fs::File>> {
     Flock::lock(dir, FlockArg::LockExclusive).map_err(|(_, e)| Error::io("lock /run", e.into()))
 }
 
-/// The address of the bridge in the network that `address` belongs to.
-pub(crate) fn gateway_of(address: Ipv4Addr) -> Ipv4Addr {
-    let [a, b, c, _] = address.octets();
-    Ipv4Addr::new(a, b, c, 1)
+/// Runs `action` on a thread in the network namespace mounted at `netns`. Sockets and the files of /proc/sys/net belong to the namespace of
+/// the thread that opens them.
+pub(crate) fn in_netns<T: Send>(netns: PathBuf, action: impl FnOnce() -> std::io::Result<T> + Send) -> std::io::Result<T> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, || dialer::enter(Some(netns)).and_then(|()| action()))?;
+        thread.join().unwrap_or_else(|_| Err(std::io::Error::other("the thread in the network namespace panicked")))
+    })
+}
+
+/// The address of the bridge in the subnet that `address` belongs to.
+pub(crate) fn gateway_of(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(address) => Ipv4Addr::from_bits((address.to_bits() & !0xff) | u32::from(GATEWAY)).into(),
+        IpAddr::V6(address) => Ipv6Addr::from_bits((address.to_bits() & !0xffff) | u128::from(GATEWAY)).into(),
+    }
 }
 
 impl Network {
-    /// The network of the cluster `id` on the /24 `subnet`.
-    pub fn new(id: &str, subnet: Ipv4Addr) -> Self {
-        Self { id: id.to_owned(), subnet }
+    /// The network of the cluster `id`, whose first IPv4 subnet is the /24 `subnet`.
+    pub fn new(id: &str, subnet: Ipv4Addr, layout: Layout) -> Self {
+        Self { id: id.to_owned(), subnet, layout }
     }
 
     /// The name of a host's network namespace.
@@ -74,73 +94,32 @@ impl Network {
         PathBuf::from("/run/netns").join(name)
     }
 
-    /// The name of the bridge's namespace, which has the address .1.
+    /// The name of the bridges' namespace, which has the address .1 in each subnet.
     pub fn hub(&self) -> String {
         self.netns("net")
     }
 
-    /// The address with `last` as its last octet.
+    /// The IPv4 address in the first subnet with `last` as its last octet.
     pub fn address(&self, last: u8) -> Ipv4Addr {
         let [a, b, c, _] = self.subnet.octets();
         Ipv4Addr::new(a, b, c, last)
     }
 
-    /// The bridge's own address: the hosts' gateway and DNS resolver.
-    pub fn gateway(&self) -> Ipv4Addr {
-        gateway_of(self.subnet)
+    /// The primary address, and with dual stack the secondary one, that end in `last` in subnet `link`: for 1 and 22, 172.30.1.22 and
+    /// fd00:30:0:1::22.
+    pub fn addresses(&self, link: u8, last: u8) -> (IpAddr, Option<IpAddr>) {
+        let [a, b, c, _] = self.subnet.octets();
+        let ipv4 = Ipv4Addr::new(a, b, c.wrapping_add(link), last);
+        // The decimal digits become hexadecimal ones, so that both addresses read alike.
+        let digits = u16::from(last / 100) * 0x100 + u16::from(last / 10 % 10) * 0x10 + u16::from(last % 10);
+        let ipv6 = Ipv6Addr::new(0xfd00, 0x30, 0, link.into(), 0, 0, 0, digits);
+        self.layout.families.select(ipv4.into(), ipv6.into())
     }
 
-    /// Creates the bridge.
-    pub async fn create(&self) -> Result<()> {
-        let hub = self.hub();
-        let what = "create the cluster's network";
-        self.add_netns(&hub).await?;
-        let gateway = format!("{}/24", self.gateway());
-        let script = format!(
-            "link add {BRIDGE} type bridge stp_state 0 forward_delay 0\naddr add {gateway} dev {BRIDGE}\n\
-             link set lo up\nlink set {BRIDGE} up\n"
-        );
-        run_with(what, &["ip", "-n", &hub, "-batch", "-"], Some(&script)).await?;
-        Ok(())
-    }
-
-    /// Creates a host's namespace and connects it to the bridge.
-    pub async fn attach(&self, host: &str, address: Ipv4Addr) -> Result<()> {
-        let what = format!("connect {host} to the network");
-        let (hub, netns) = (self.hub(), self.netns(host));
-        self.add_netns(&netns).await?;
-        let add_veth = ["ip", "link", "add", "eth0", "netns", &netns, "type", "veth", "peer", "name", host, "netns", &hub];
-        run(&what, &add_veth).await?;
-        let script = format!("link set dev {host} master {BRIDGE}\nlink set {host} up\n");
-        run_with(&what, &["ip", "-n", &hub, "-batch", "-"], Some(&script)).await?;
-        let script =
-            format!("link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up\nroute add default via {}\n", self.gateway());
-        run_with(&what, &["ip", "-n", &netns, "-batch", "-"], Some(&script)).await?;
-        Ok(())
-    }
-
-    async fn add_netns(&self, name: &str) -> Result<()> {
-        let lock = tokio::task::spawn_blocking(netns_lock).await.map_err(|e| Error::io("lock /run", e.into()))??;
-        let created = run("create a network namespace", &["ip", "netns", "add", name]).await;
-        drop(lock);
-        created.map(drop)
-    }
-
-    /// Makes the bridge drop exactly the traffic that crosses `cuts`. The ebtables table is replaced atomically.
-    pub async fn apply_cuts(&self, cuts: &[Cut]) -> Result<()> {
-        let mut rules = String::from("*filter\n:INPUT ACCEPT\n:FORWARD ACCEPT\n:OUTPUT ACCEPT\n");
-        for Cut { host, peer, one_way } in cuts {
-            let lost = match peer {
-                Some(peer) => [vec![format!("FORWARD -i {host} -o {peer}")], vec![format!("FORWARD -i {peer} -o {host}")]],
-                None => [
-                    vec![format!("FORWARD -i {host}"), format!("INPUT -i {host}")],
-                    vec![format!("FORWARD -o {host}"), format!("OUTPUT -o {host}")],
-                ],
-            };
-            for packets in lost.iter().take(if *one_way { 1 } else { 2 }).flatten() {
-                rules.push_str(&format!("-A {packets} -j DROP\n"));
-            }
-        }
+    /// Makes the bridges drop exactly the traffic that crosses `cuts` between `hosts`, and ICMP if the layout says so. The ebtables table is
+    /// replaced atomically.
+    pub async fn apply_cuts(&self, cuts: &[Cut], hosts: &[HostRecord]) -> Result<()> {
+        let rules = filter::table(cuts, hosts, self.layout.filter_icmp);
         let net = format!("--net=/run/netns/{}", self.hub());
         run_with("cut links", &["nsenter", &net, "ebtables-restore"], Some(&rules)).await?;
         Ok(())
@@ -157,10 +136,11 @@ impl Network {
         rules.push_str("COMMIT\n");
         let what = format!("drop packets to {host}");
         let net = format!("--net={}", Self::netns_path(&self.netns(host)).display());
-        run_with(&what, &["nsenter", &net, "iptables-restore", "--noflush"], Some(&rules)).await?;
-        let jump = ["nsenter", &net, "iptables", "-C", "INPUT", "-j", "TESTBED-LOSS"];
-        if run(&what, &jump).await.is_err() {
-            run(&what, &["nsenter", &net, "iptables", "-I", "INPUT", "-j", "TESTBED-LOSS"]).await?;
+        for iptables in self.iptables_programs() {
+            run_with(&what, &["nsenter", &net, &format!("{iptables}-restore"), "--noflush"], Some(&rules)).await?;
+            if run(&what, &["nsenter", &net, iptables, "-C", "INPUT", "-j", "TESTBED-LOSS"]).await.is_err() {
+                run(&what, &["nsenter", &net, iptables, "-I", "INPUT", "-j", "TESTBED-LOSS"]).await?;
+            }
         }
         Ok(())
     }
@@ -171,12 +151,17 @@ impl Network {
         let (what, number) = (format!("queue packets to {host}"), nfqueue::QUEUE_NUMBER.to_string());
         let net = format!("--net={}", Self::netns_path(&self.netns(host)).display());
         let rule = ["PREROUTING", "-i", "eth0", "-j", "NFQUEUE", "--queue-num", &number, "--queue-bypass"];
-        let iptables = async |verb| run(&what, &[&["nsenter", &net, "iptables", "-w", "-t", "mangle", verb][..], &rule].concat()).await;
-        match (enabled, iptables("-C").await.is_ok()) {
-            (true, false) => iptables("-I").await.map(drop),
-            (false, true) => iptables("-D").await.map(drop),
-            _ => Ok(()),
+        for iptables in self.iptables_programs() {
+            let with_verb = |verb| [&["nsenter", &net, iptables, "-w", "-t", "mangle", verb][..], &rule].concat();
+            if enabled != run(&what, &with_verb("-C")).await.is_ok() {
+                run(&what, &with_verb(if enabled { "-I" } else { "-D" })).await?;
+            }
         }
+        Ok(())
+    }
+
+    fn iptables_programs(&self) -> Vec<&'static str> {
+        layout::list(self.layout.families.select("iptables", "ip6tables"))
     }
 }
 
@@ -196,7 +181,7 @@ mod tests {
 
     #[test]
     fn names_contain_the_cluster_id() {
-        let net = Network::new("00c0ffee", Ipv4Addr::new(172, 30, 0, 0));
+        let net = Network::new("00c0ffee", Ipv4Addr::new(172, 30, 0, 0), Layout::default());
         assert_eq!(net.netns("s1"), "tricorn-00c0ffee-s1");
         assert_eq!(net.address(11), Ipv4Addr::new(172, 30, 0, 11));
     }

@@ -2,7 +2,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -10,8 +10,9 @@ use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
-use crate::network::Cut;
 use crate::network::delay::Delay;
+use crate::network::layout::{self, Layout};
+use crate::network::{Cut, Network};
 use crate::system::disk::Disk;
 use crate::system::process::ProcessId;
 
@@ -69,8 +70,14 @@ pub struct HostRecord {
     pub name: String,
     /// Its role.
     pub role: Role,
-    /// Its address.
-    pub address: Ipv4Addr,
+    /// Its address in the primary IP family.
+    pub address: IpAddr,
+    /// Its address in the other family, with dual stack.
+    #[serde(default)]
+    pub second_address: Option<IpAddr>,
+    /// The index of its subnet.
+    #[serde(default)]
+    pub link: u8,
     /// The name of its network namespace; empty in loopback mode.
     pub netns: String,
     /// The command line of its main process.
@@ -102,12 +109,14 @@ pub struct HostRecord {
 }
 
 impl HostRecord {
-    /// A host that has never been powered on.
-    pub fn new(name: &str, role: Role, address: Ipv4Addr, netns: String, argv: Vec<String>, env: Vec<(String, String)>) -> Self {
+    /// A host on the first subnet that has never been powered on.
+    pub fn new(name: &str, role: Role, address: impl Into<IpAddr>, netns: String, argv: Vec<String>, env: Vec<(String, String)>) -> Self {
         Self {
             name: name.to_owned(),
             role,
-            address,
+            address: address.into(),
+            second_address: None,
+            link: 0,
             netns,
             argv,
             env,
@@ -122,6 +131,11 @@ impl HostRecord {
             delay: Delay::default(),
             delay_in_force: Delay::default(),
         }
+    }
+
+    /// Its addresses, primary first.
+    pub fn addresses(&self) -> Vec<IpAddr> {
+        layout::list((self.address, self.second_address))
     }
 
     /// One word for what the host is doing: running, paused, failed, starting or off.
@@ -148,8 +162,11 @@ pub struct ClusterState {
     pub id: String,
     /// How its hosts are isolated.
     pub mode: Mode,
-    /// The first three octets of the hosts' network, as `A.B.C.0`.
+    /// The first three octets of the hosts' first subnet, as `A.B.C.0`.
     pub subnet: Ipv4Addr,
+    /// The shape of the hosts' network.
+    #[serde(default)]
+    pub layout: Layout,
     /// The local URL of the API.
     pub api: String,
     /// The process that supervises it.
@@ -161,6 +178,11 @@ pub struct ClusterState {
 }
 
 impl ClusterState {
+    /// The network of its hosts, unless they are on loopback.
+    pub(crate) fn network(&self) -> Option<Network> {
+        (self.mode == Mode::Namespaces).then(|| Network::new(&self.id, self.subnet, self.layout))
+    }
+
     /// The host called `name`.
     pub fn host(&self, name: &str) -> Result<&HostRecord> {
         self.hosts.iter().find(|h| h.name == name).ok_or_else(|| self.no_host(name))
@@ -336,6 +358,16 @@ fn open_lock(path: &Path) -> Result<File> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn a_state_file_without_a_layout_describes_one_ipv4_subnet() {
+        let text = r#"{"format":1,"version":"0.1.0","id":"00c0ffee","mode":"namespaces","subnet":"172.30.0.0","api":"https://127.0.0.1:6443",
+            "supervisor":null,"cuts":[],"hosts":[{"name":"s1","role":"server","address":"172.30.0.11","netns":"tricorn-00c0ffee-s1","argv":[],
+            "env":[],"disk":null,"desired":"off","wanted_boot":1,"boot":1,"paused":false,"init":null,"main":null,"last_exit":null}]}"#;
+        let state = StateFile::new(Path::new("data")).unwrap().parse(text.as_bytes()).unwrap();
+        assert_eq!(state.layout, Layout::default());
+        assert_eq!((state.hosts[0].link, state.hosts[0].addresses()), (0, vec![IpAddr::from([172, 30, 0, 11])]));
+    }
 
     #[test]
     fn a_directory_with_unrelated_files_is_not_a_cluster_directory() {

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use nix::fcntl::{Flock, FlockArg};
 use tricorn_testbed::{
-    Cluster, ClusterConfig, Delay, Desired, Disk, EXIT_LOG_PREFIX, Error, HostRecord, Hosts, HostsConfig, Mode, Network, Role, Silent,
-    StateFile, Survives, clean, cut_power, delay, exec_command, is_root,
+    Cluster, ClusterConfig, Delay, Desired, Disk, EXIT_LOG_PREFIX, Error, HostRecord, Hosts, HostsConfig, Layout, Mode, Network, Role,
+    Silent, StateFile, Survives, clean, cut_power, delay, exec_command, is_root,
 };
 
 /// Acts like a server that never becomes ready, and starts a process that outlives its parent, as a containerd shim does.
@@ -125,7 +125,7 @@ async fn a_power_cut_loses_unsynced_writes_and_a_kill_does_not() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let disk = Disk::at(&data);
-    let hosts_config = HostsConfig { mode: Mode::Namespaces, subnet: [172, 28, 10, 0].into(), restart: false };
+    let hosts_config = HostsConfig { mode: Mode::Namespaces, subnet: [172, 28, 10, 0].into(), layout: Layout::default(), restart: false };
     let host = |network: &Network| vec![HostRecord { disk: Some(disk.clone()), ..sleeper(network, "n1", 11) }];
     let hosts = Hosts::create(dir.path(), hosts_config, host).await.unwrap();
     let file = hosts.file();
@@ -148,7 +148,7 @@ async fn a_power_cut_loses_unsynced_writes_and_a_kill_does_not() {
 async fn the_supervisor_kills_a_paused_host() {
     need_root!();
     let dir = tempfile::tempdir().unwrap();
-    let hosts_config = HostsConfig { mode: Mode::Namespaces, subnet: [172, 28, 9, 0].into(), restart: false };
+    let hosts_config = HostsConfig { mode: Mode::Namespaces, subnet: [172, 28, 9, 0].into(), layout: Layout::default(), restart: false };
     let hosts = Hosts::create(dir.path(), hosts_config, |network: &Network| vec![sleeper(network, "n1", 11)]).await.unwrap();
     let file = hosts.file();
     for _ in 0..3 {
@@ -172,7 +172,7 @@ async fn a_graceful_stop_is_logged_and_a_copied_directory_cannot_kill_hosts() {
     let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (up, down) = (copy.path().join("up"), copy.path().join("down"));
     let script = format!("trap 'sleep 0.5; touch {}; exit 3' TERM; touch {}; while sleep 0.1; do :; done", down.display(), up.display());
-    let hosts_config = HostsConfig { mode: Mode::Namespaces, subnet: [172, 28, 2, 0].into(), restart: false };
+    let hosts_config = HostsConfig { mode: Mode::Namespaces, subnet: [172, 28, 2, 0].into(), layout: Layout::default(), restart: false };
     let slow = |network: &Network| vec![HostRecord { argv: ["sh", "-c", &script].map(String::from).into(), ..sleeper(network, "n1", 11) }];
     let hosts = Hosts::create(dir.path(), hosts_config, slow).await.unwrap();
     let start = async || {
@@ -204,7 +204,8 @@ fn dropping_hosts_does_not_block_other_tasks() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         runtime.block_on(async {
             let dir = tempfile::tempdir().unwrap();
-            let hosts_config = HostsConfig { mode: Mode::Namespaces, subnet: [172, 28, 1, 0].into(), restart: false };
+            let hosts_config =
+                HostsConfig { mode: Mode::Namespaces, subnet: [172, 28, 1, 0].into(), layout: Layout::default(), restart: false };
             let hosts = Hosts::create(dir.path(), hosts_config, |network| vec![sleeper(network, "n1", 11)]).await.unwrap();
             let lock = Flock::lock(std::fs::File::open("/run").unwrap(), FlockArg::LockExclusive).unwrap();
             let mut child = tokio::process::Command::new("sleep").arg("0.5").spawn().unwrap();
@@ -224,7 +225,7 @@ fn dropping_hosts_does_not_block_other_tasks() {
 async fn a_packet_delay_can_be_set_and_removed() {
     need_root!();
     let dir = tempfile::tempdir().unwrap();
-    let hosts_config = HostsConfig { mode: Mode::Namespaces, subnet: [172, 28, 0, 0].into(), restart: false };
+    let hosts_config = HostsConfig { mode: Mode::Namespaces, subnet: [172, 28, 0, 0].into(), layout: Layout::default(), restart: false };
     let hosts =
         Hosts::create(dir.path(), hosts_config, |network| vec![sleeper(network, "n1", 11), sleeper(network, "n2", 12)]).await.unwrap();
     let file = hosts.file().clone();

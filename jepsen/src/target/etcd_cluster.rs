@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tricorn_testbed::{Disk, HostRecord, Hosts, HostsConfig, Mode, Role, StateFile};
+use tricorn_testbed::{Disk, HostRecord, Hosts, HostsConfig, Layout, Mode, Role, StateFile};
 
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
@@ -100,7 +100,7 @@ impl EtcdCluster {
                 shims.insert(name.clone(), Shim::prepare(&dir.join(name), &data(&dir, name))?);
             }
         }
-        let ground = HostsConfig { mode: Mode::Namespaces, subnet: options.subnet, restart: false };
+        let ground = HostsConfig { mode: Mode::Namespaces, subnet: options.subnet, layout: Layout::default(), restart: false };
         let mut addresses = BTreeMap::new();
         let hosts = Hosts::create(&dir, ground, |network| {
             addresses = names.iter().zip(11..).map(|(name, last)| (name.clone(), network.address(last))).collect();

@@ -102,7 +102,7 @@ pub trait System: Send + Sync {
     /// Kills members with SIGKILL.
     async fn kill(&self, names: &[String]) -> Result<()> {
         for name in names {
-            tricorn_testbed::kill(self.file(), name).await?;
+            tricorn_testbed::kill_processes(self.file(), name).await?;
         }
         Ok(())
     }

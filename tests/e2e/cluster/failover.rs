@@ -13,7 +13,7 @@ use kube::api::{Api, ListParams, ObjectMeta, Patch, PatchParams, PostParams, Wat
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tricorn_e2e::{CommandOutput, TestCluster, binary, run, until};
-use tricorn_testbed::{ClusterConfig, cut, heal, kill, start};
+use tricorn_testbed::{ClusterConfig, cut, heal, kill, kill_processes, start};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Writes must resume within this time after the leader fails.
@@ -79,7 +79,7 @@ enum Fault {
 impl Fault {
     async fn inject(self, cluster: &TestCluster, server: &str) {
         match self {
-            Self::Kill => kill(cluster.file(), server).await.unwrap(),
+            Self::Kill => kill_processes(cluster.file(), server).await.unwrap(),
             Self::Cut => cut(cluster.file(), server, None).await.unwrap(),
         }
     }

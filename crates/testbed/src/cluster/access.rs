@@ -8,6 +8,7 @@ use std::time::Duration;
 use base64::Engine;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
+use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -41,9 +42,10 @@ impl ApiAccess {
 
     /// Gets `path` from the server at `address` and returns the status code and body.
     pub async fn get(&self, address: IpAddr, path: &str, timeout: Duration) -> Result<(u16, Bytes)> {
-        let what = format!("GET https://{address}:{PORT}{path}");
+        let what = format!("GET https://{}{path}", SocketAddr::new(address, PORT));
         let fail = |problem: String| Error::Api { what: what.clone(), problem };
-        match tokio::time::timeout(timeout, self.exchange(address, path)).await {
+        let request = async { self.exchange(self.dialer.connect(SocketAddr::new(address, PORT), timeout).await?, address, path).await };
+        match tokio::time::timeout(timeout, request).await {
             Ok(response) => response.map_err(|e| fail(e.to_string())),
             Err(_) => Err(fail(format!("timed out after {} ms", timeout.as_millis()))),
         }
@@ -52,7 +54,7 @@ impl ApiAccess {
     /// Gets `path` as JSON. Any status but 200 is an error that quotes the body.
     pub async fn json(&self, address: IpAddr, path: &str, timeout: Duration) -> Result<serde_json::Value> {
         let (code, body) = self.get(address, path, timeout).await?;
-        let fail = |problem: String| Error::Api { what: format!("GET https://{address}:{PORT}{path}"), problem };
+        let fail = |problem: String| Error::Api { what: format!("GET https://{}{path}", SocketAddr::new(address, PORT)), problem };
         if code != 200 {
             let excerpt: String = String::from_utf8_lossy(&body).chars().take(300).collect();
             return Err(fail(format!("returned status {code}: {excerpt}")));
@@ -60,11 +62,16 @@ impl ApiAccess {
         serde_json::from_slice(&body).map_err(|e| fail(format!("returned invalid JSON: {e}")))
     }
 
-    async fn exchange(&self, address: IpAddr, path: &str) -> std::result::Result<(u16, Bytes), Box<dyn std::error::Error + Send + Sync>> {
-        let stream = self.dialer.connect(SocketAddr::new(address, PORT), Duration::from_secs(5)).await?;
+    /// Gets `path` over a new connection to the server at `address`.
+    pub(super) async fn exchange(
+        &self,
+        stream: TcpStream,
+        address: IpAddr,
+        path: &str,
+    ) -> std::result::Result<(u16, Bytes), Box<dyn std::error::Error + Send + Sync>> {
         let stream = self.tls.connect(ServerName::IpAddress(address.into()), stream).await?;
         let request = hyper::Request::get(path)
-            .header("host", format!("{address}:{PORT}"))
+            .header("host", SocketAddr::new(address, PORT).to_string())
             .header("accept", "application/json")
             .header("user-agent", concat!("tricorn-testbed/", env!("CARGO_PKG_VERSION")))
             .body(Empty::<Bytes>::new())?;

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use super::images::busybox_path;
 use crate::cluster::ClusterConfig;
 use crate::error::{Error, Result};
+use crate::network::layout::Layout;
 use crate::state::Mode;
 use crate::system::command::is_installed;
 
@@ -46,6 +47,11 @@ pub fn preflight(config: &ClusterConfig) -> Result<()> {
         Mode::Loopback => {
             if config.workers > 0 {
                 return Err(Error::NotRoot { what: "starting workers".to_owned() });
+            }
+            if config.layout != Layout::default() {
+                let problem =
+                    "--subnets, --ip-families, --mtu and --filter-icmp need hosts in network namespaces: run `tricorn up` as root";
+                return Err(Error::Unsupported(problem.to_owned()));
             }
             require_tools(&[("setpriv", "it stops the servers when their supervisor exits", "util-linux")])?;
             for server in 1..=config.servers {

@@ -9,7 +9,7 @@ use super::launch;
 use crate::error::Result;
 use crate::network::Network;
 use crate::network::dialer::Dialer;
-use crate::state::{HostRecord, Mode, Role, StateFile};
+use crate::state::{HostRecord, Role, StateFile};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -35,8 +35,11 @@ pub struct HostStatus {
     pub name: String,
     /// Its role.
     pub role: Role,
-    /// Its address.
+    /// Its address in the primary IP family.
     pub address: String,
+    /// Its address in the other family, with dual stack.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub second_address: Option<String>,
     /// Its network namespace; empty in loopback mode.
     pub netns: String,
     /// The PID of its main process, in the machine's PID namespace.
@@ -98,10 +101,7 @@ pub async fn status(file: &StateFile) -> Result<Status> {
 
 fn access(file: &StateFile) -> Option<ApiAccess> {
     let state = file.read().ok()?;
-    let hub = match state.mode {
-        Mode::Namespaces => Some(Network::netns_path(&Network::new(&state.id, state.subnet).hub())),
-        Mode::Loopback => None,
-    };
+    let hub = state.network().map(|network| Network::netns_path(&network.hub()));
     let dialer = Dialer::start(hub).ok()?;
     let first = state.servers().map(|s| launch::server_kubeconfig(file.dir(), &s.name)).find(|p| p.is_file())?;
     ApiAccess::new(&first, dialer).ok()
@@ -113,6 +113,7 @@ fn process_status(host: &HostRecord) -> HostStatus {
         name: host.name.clone(),
         role: host.role,
         address: host.address.to_string(),
+        second_address: host.second_address.map(|address| address.to_string()),
         netns: host.netns.clone(),
         pid: main.map(|p| p.pid),
         state: host.state().to_owned(),
@@ -125,7 +126,7 @@ async fn query_server(host: &HostRecord, access: Option<&ApiAccess>) -> Option<S
     if host.role != Role::Server || host.state() != "running" {
         return None;
     }
-    let body = access?.json(host.address.into(), "/tricorn/v1/status", REQUEST_TIMEOUT).await.ok()?;
+    let body = access?.json(host.address, "/tricorn/v1/status", REQUEST_TIMEOUT).await.ok()?;
     let leader = body.get("leader").and_then(|v| v.as_str()).filter(|l| !l.is_empty()).map(str::to_owned);
     Some(ServerReport {
         leader,

@@ -10,9 +10,10 @@ use tokio::process::Command;
 
 use crate::error::{Error, Result};
 use crate::hosts::host;
+use crate::network::client::{self, CLIENT};
 use crate::network::delay::Delay;
 use crate::network::{Cut, Network};
-use crate::state::{ClusterState, Desired, HostRecord, Mode, StateFile};
+use crate::state::{ClusterState, Desired, HostRecord, StateFile};
 use crate::system::disk::Survives;
 use crate::system::process::ProcessId;
 
@@ -24,8 +25,19 @@ pub fn load(file: &StateFile) -> Result<ClusterState> {
     file.read()
 }
 
-/// Kills every process on a host and waits until they are gone. Their unsynced writes survive in the page cache.
+/// Takes a host off the network and [kills its processes](kill_processes). Its peers get no answer and no reset, as after a power failure.
 pub async fn kill(file: &StateFile, name: &str) -> Result<()> {
+    // `update` refuses a copied state file, which names the links of another cluster.
+    let network = file.update(|state| state.host(name).map(|_| state.network()))?;
+    if let Some(network) = network {
+        network.disconnect(name).await?;
+    }
+    kill_processes(file, name).await
+}
+
+/// Kills every process on a host and waits until they are gone. Their unsynced writes survive in the page cache. The host's kernel closes
+/// their connections and refuses new ones.
+pub async fn kill_processes(file: &StateFile, name: &str) -> Result<()> {
     let record = set_desired(file, name, Desired::Off)?;
     host::power_off(&record).await
 }
@@ -62,7 +74,7 @@ fn set_desired(file: &StateFile, name: &str, to: Desired) -> Result<HostRecord> 
     })
 }
 
-/// Stops a host gracefully: sends SIGTERM to its main process, waits up to `grace`, then kills the host.
+/// Stops a host gracefully: sends SIGTERM to its main process, waits up to `grace`, then kills its processes.
 pub async fn stop(file: &StateFile, name: &str, grace: Duration) -> Result<()> {
     let record = set_desired(file, name, Desired::Stopping)?;
     if let Some(main) = record.main {
@@ -72,7 +84,7 @@ pub async fn stop(file: &StateFile, name: &str, grace: Duration) -> Result<()> {
             tracing::warn!(host = name, %error, "the host did not stop in time; killing it");
         }
     }
-    kill(file, name).await
+    kill_processes(file, name).await
 }
 
 fn require_supervisor(file: &StateFile, name: &str) -> Result<()> {
@@ -153,10 +165,8 @@ fn wrong_state(host: &HostRecord, next: &str) -> Error {
 }
 
 fn network(state: &ClusterState) -> Result<Network> {
-    match state.mode {
-        Mode::Namespaces => Ok(Network::new(&state.id, state.subnet)),
-        Mode::Loopback => Err(Error::Unsupported("servers on loopback have no links to cut or delay: run `tricorn up` as root".to_owned())),
-    }
+    let unsupported = || Error::Unsupported("servers on loopback have no network of their own: run `tricorn up` as root".to_owned());
+    state.network().ok_or_else(unsupported)
 }
 
 /// Silently drops all packets between `name` and `peer`, or between `name` and everyone.
@@ -173,7 +183,7 @@ pub async fn cut(file: &StateFile, name: &str, peer: Option<&str>) -> Result<()>
         }
         Ok(state.clone())
     })?;
-    network(&state)?.apply_cuts(&state.cuts).await
+    network(&state)?.apply_cuts(&state.cuts, &state.hosts).await
 }
 
 /// Replaces all cuts with `cuts`, atomically.
@@ -187,7 +197,7 @@ pub async fn partition(file: &StateFile, cuts: Vec<Cut>) -> Result<()> {
         state.cuts = cuts;
         Ok(state.clone())
     })?;
-    network(&state)?.apply_cuts(&state.cuts).await
+    network(&state)?.apply_cuts(&state.cuts, &state.hosts).await
 }
 
 /// Drops a random `percent` of the packets to a host. 0 turns that off.
@@ -214,7 +224,7 @@ pub async fn heal(file: &StateFile, name: Option<&str>, peer: Option<&str>) -> R
         Ok(state.clone())
     })?;
     let network = network(&state)?;
-    network.apply_cuts(&state.cuts).await?;
+    network.apply_cuts(&state.cuts, &state.hosts).await?;
     for host in delayed {
         network.set_queueing(&host, false).await?;
     }
@@ -253,18 +263,23 @@ pub async fn delay(file: &StateFile, name: &str, delay: Delay) -> Result<()> {
     }
 }
 
-/// A command that runs `argv` on a host, with this process' standard streams unless they are redirected.
+/// A command that runs `argv` on a host or on the [`CLIENT`], with this process' standard streams unless they are redirected.
 pub fn exec_command(file: &StateFile, name: &str, argv: &[String]) -> Result<Command> {
     let state = file.read()?;
+    let Some((program, args)) = argv.split_first() else {
+        return Err(Error::Unsupported("no command was given: tricorn host exec NAME -- COMMAND".to_owned()));
+    };
+    if name == CLIENT {
+        return client::command(&network(&state)?, file.dir(), argv);
+    }
     let record = state.host(name)?;
-    match (record.init.filter(|p| p.alive()), argv.split_first()) {
-        (_, None) => Err(Error::Unsupported("no command was given: tricorn host exec NAME -- COMMAND".to_owned())),
-        (Some(init), _) => Ok(host::enter(init, argv)),
-        (None, Some((program, args))) if record.netns.is_empty() => {
+    match record.init.filter(|p| p.alive()) {
+        Some(init) => Ok(host::enter(init, argv)),
+        None if record.netns.is_empty() => {
             let mut command = Command::new(program);
             command.args(args);
             Ok(command)
         }
-        (None, _) => Err(wrong_state(record, &format!("start it first: tricorn host start {name}"))),
+        None => Err(wrong_state(record, &format!("start it first: tricorn host start {name}"))),
     }
 }

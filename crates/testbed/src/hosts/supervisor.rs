@@ -144,6 +144,9 @@ impl Supervisor {
 
     async fn boot(&mut self, record: &HostRecord) -> Result<()> {
         self.power_off(record).await?;
+        if let Some(network) = self.file.read()?.network() {
+            network.reconnect(record).await?;
+        }
         let private = self.file.dir().join(&record.name).join("host");
         let host = Host::power_on(record, &private).await?;
         let running = RunningHost { host, started: Instant::now(), failures: 0, retry_at: None };

@@ -11,7 +11,7 @@ use nix::sys::socket::{self, AddressFamily, MsgFlags, NetlinkAddr, SockFlag, Soc
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::network::dialer::enter;
+use crate::network::in_netns;
 
 /// The queue number, chosen not to collide with other users on a host.
 pub(crate) const QUEUE_NUMBER: u16 = 7301;
@@ -42,9 +42,7 @@ enum KernelMessage {
 impl Queue {
     /// Creates the queue in the network namespace mounted at `netns`.
     pub(crate) fn open(netns: PathBuf) -> io::Result<Self> {
-        // A socket belongs to the namespace of the thread that creates it, so a short-lived thread enters the namespace.
-        let thread = std::thread::Builder::new().name("queue".to_owned()).spawn(move || enter(Some(netns)).and_then(|()| bind()))?;
-        let socket = thread.join().map_err(|_| io::Error::other("the thread that creates the NFQUEUE panicked"))??;
+        let socket = in_netns(netns, bind)?;
         // SAFETY: an `OwnedFd` stays open and keeps its descriptor until it is dropped. The `AsyncFd` owns it and hands out only
         // references.
         let socket = unsafe { AsyncFd::register(socket) }?;

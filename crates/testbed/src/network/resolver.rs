@@ -1,19 +1,18 @@
-//! The DNS resolver of the hosts, on the bridge's address.
+//! The DNS resolver of the hosts, on the address of each bridge.
 //!
 //! Hosts have no route to the machine's network, so its resolvers would only time out. This one knows the hosts' names and answers
 //! NXDOMAIN for every other name. It forwards nothing.
 
 use std::collections::HashMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use hickory_proto::op::{Message, MessageType, ResponseCode};
 use hickory_proto::rr::{RData, Record, RecordType};
 use tokio::net::UdpSocket;
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 
 use crate::error::{Error, Result};
-use crate::network::Network;
-use crate::network::dialer;
+use crate::network::{GATEWAY, Network, in_netns};
 
 /// Each host is known by its bare name and by its name in this domain.
 const DOMAIN: &str = "tricorn.test";
@@ -23,31 +22,29 @@ const MAX_QUERY_BYTES: usize = 4096;
 
 /// Answers over UDP until it is dropped. No answer is large enough to need TCP.
 #[derive(Debug)]
-pub(crate) struct Resolver(JoinHandle<()>);
+pub(crate) struct Resolver {
+    _tasks: JoinSet<()>,
+}
+
+/// The addresses of each host, by its name.
+type HostAddresses = HashMap<String, Vec<IpAddr>>;
 
 impl Resolver {
-    /// Starts the resolver for `hosts`, which maps names to addresses.
-    pub(crate) fn start(network: &Network, hosts: HashMap<String, Ipv4Addr>) -> Result<Self> {
-        let (hub, address) = (Network::netns_path(&network.hub()), network.gateway());
-        // A socket belongs to the network namespace of the thread that creates it.
-        let bind = std::thread::spawn(move || {
-            dialer::enter(Some(hub))?;
-            let socket = std::net::UdpSocket::bind((address, PORT))?;
-            socket.set_nonblocking(true).map(|()| socket)
-        });
-        let socket = bind.join().unwrap_or_else(|_| Err(std::io::Error::other("its thread panicked"))).and_then(UdpSocket::from_std);
-        let socket = socket.map_err(|e| Error::io(format!("listen for DNS queries on {address}"), e))?;
-        Ok(Self(tokio::spawn(serve(socket, hosts))))
+    /// Starts the resolver for `hosts`.
+    pub(crate) fn start(network: &Network, hosts: &HostAddresses) -> Result<Self> {
+        let mut tasks = JoinSet::new();
+        for link in 0..network.layout.subnets {
+            let (address, _) = network.addresses(link, GATEWAY);
+            let socket = in_netns(Network::netns_path(&network.hub()), || std::net::UdpSocket::bind((address, PORT)));
+            let socket = socket.and_then(|socket| socket.set_nonblocking(true).and_then(|()| UdpSocket::from_std(socket)));
+            let socket = socket.map_err(|e| Error::io(format!("listen for DNS queries on {address}"), e))?;
+            tasks.spawn(serve(socket, hosts.clone()));
+        }
+        Ok(Self { _tasks: tasks })
     }
 }
 
-impl Drop for Resolver {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-async fn serve(socket: UdpSocket, hosts: HashMap<String, Ipv4Addr>) {
+async fn serve(socket: UdpSocket, hosts: HostAddresses) {
     let mut buffer = vec![0; MAX_QUERY_BYTES];
     loop {
         let (length, client) = match socket.recv_from(&mut buffer).await {
@@ -62,7 +59,7 @@ async fn serve(socket: UdpSocket, hosts: HashMap<String, Ipv4Addr>) {
 }
 
 /// The reply to a packet, if it is a query.
-fn answer(packet: &[u8], hosts: &HashMap<String, Ipv4Addr>) -> Option<Vec<u8>> {
+fn answer(packet: &[u8], hosts: &HostAddresses) -> Option<Vec<u8>> {
     let request = Message::from_vec(packet).ok().filter(|message| message.metadata.message_type == MessageType::Query)?;
     let query = request.queries.first()?;
     let mut reply = Message::response(request.metadata.id, request.metadata.op_code);
@@ -71,12 +68,17 @@ fn answer(packet: &[u8], hosts: &HashMap<String, Ipv4Addr>) -> Option<Vec<u8>> {
     reply.add_query(query.clone());
     let name = query.name.to_lowercase().to_ascii();
     let name = name.trim_end_matches('.');
-    match hosts.get(name.strip_suffix(DOMAIN).and_then(|host| host.strip_suffix('.')).unwrap_or(name)) {
-        None => reply.metadata.response_code = ResponseCode::NXDomain,
-        Some(&address) if query.query_type == RecordType::A => {
-            reply.add_answer(Record::from_rdata(query.name.clone(), TTL_SECONDS, RData::A(address.into())));
-        }
-        Some(_) => {}
+    let addresses = hosts.get(name.strip_suffix(DOMAIN).and_then(|host| host.strip_suffix('.')).unwrap_or(name));
+    if addresses.is_none() {
+        reply.metadata.response_code = ResponseCode::NXDomain;
+    }
+    for address in addresses.into_iter().flatten() {
+        let data = match (*address, query.query_type) {
+            (IpAddr::V4(address), RecordType::A) => RData::A(address.into()),
+            (IpAddr::V6(address), RecordType::AAAA) => RData::AAAA(address.into()),
+            _ => continue,
+        };
+        reply.add_answer(Record::from_rdata(query.name.clone(), TTL_SECONDS, data));
     }
     reply.to_vec().ok()
 }
@@ -90,11 +92,14 @@ mod tests {
 
     #[test]
     fn only_the_hosts_names_exist() {
-        let hosts = HashMap::from([("w1".to_owned(), Ipv4Addr::new(172, 30, 0, 21))]);
+        let hosts = HashMap::from(
+            [("w1", "172.30.0.21"), ("w2", "fd00:30::22")].map(|(name, address)| (name.to_owned(), vec![address.parse().unwrap()])),
+        );
         for (name, kind, code, records) in [
             ("w1.", RecordType::A, ResponseCode::NoError, 1),
             ("W1.tricorn.test.", RecordType::A, ResponseCode::NoError, 1),
             ("w1.", RecordType::AAAA, ResponseCode::NoError, 0),
+            ("w2.", RecordType::AAAA, ResponseCode::NoError, 1),
             ("w1.other.test.", RecordType::A, ResponseCode::NXDomain, 0),
         ] {
             let mut query = Message::query();

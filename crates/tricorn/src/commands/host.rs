@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use clap::Subcommand;
-use tricorn_testbed::{Delay, StateFile, cut, delay, exec_command, heal, kill, pause, restart, resume, start, status, stop};
+use tricorn_testbed::{
+    Delay, StateFile, cut, delay, exec_command, heal, kill, kill_processes, pause, restart, resume, start, status, stop,
+};
 
 use super::status::hosts_table;
 use super::up::DataDir;
@@ -14,7 +16,7 @@ use super::up::DataDir;
 #[derive(clap::Args)]
 #[command(
     arg_required_else_help = true,
-    after_help = "Examples:\n  tricorn host list\n  tricorn host exec s1 -- ip address\n  tricorn host kill s1 && tricorn host start s1\n  tricorn host cut s1            partition s1 from all hosts\n  tricorn host cut s1 w2         partition s1 from w2\n  tricorn host heal"
+    after_help = "Examples:\n  tricorn host list\n  tricorn host exec s1 -- ip address\n  tricorn host exec client -- curl http://w1:30080\n  tricorn host kill s1 && tricorn host start s1\n  tricorn host cut s1            partition s1 from all hosts\n  tricorn host cut s1 w2         partition s1 from w2\n  tricorn host heal"
 )]
 pub struct Args {
     #[command(subcommand)]
@@ -33,7 +35,7 @@ enum Action {
     },
     /// Run a command on a host
     Exec {
-        /// The host
+        /// The host, or `client` for a machine outside the cluster
         name: String,
         /// The command and its arguments
         #[arg(last = true, required = true)]
@@ -44,6 +46,9 @@ enum Action {
         /// The hosts
         #[arg(required = true)]
         names: Vec<String>,
+        /// Leave the hosts on the network, as in a crash of their programs: peers see closed connections instead of silence
+        #[arg(long)]
+        processes_only: bool,
     },
     /// Stop hosts gracefully
     Stop {
@@ -117,9 +122,13 @@ impl Args {
                 // `exec` gives the command the terminal, the signals and the exit code.
                 Err(anyhow!(exec_command(&file, &name, &command)?.as_std_mut().exec()).context(format!("run on {name}")))
             }
-            Action::Kill { names } => {
+            Action::Kill { names, processes_only } => {
                 for name in names {
-                    kill(&file, &name).await?;
+                    if processes_only {
+                        kill_processes(&file, &name).await?;
+                    } else {
+                        kill(&file, &name).await?;
+                    }
                     eprintln!("{name} killed");
                 }
                 Ok(())

@@ -51,7 +51,7 @@ pub fn hosts_table(hosts: &[HostStatus]) -> String {
         [
             host.name.clone(),
             role.to_owned(),
-            host.address.clone(),
+            host.second_address.as_ref().map_or_else(|| host.address.clone(), |second| format!("{},{second}", host.address)),
             host.state.clone(),
             host.applied.map_or_else(dash, |n| n.to_string()),
             host.rss_bytes.map_or_else(dash, |bytes| format!("{} MiB", bytes / (1024 * 1024))),

@@ -7,8 +7,10 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
-use tricorn_testbed::{Cluster, ClusterConfig, Mode, Progress, StateFile, clean, is_root};
+use tricorn_cluster::protocol::Addon;
+use tricorn_testbed::{Cluster, ClusterConfig, IpFamilies, Layout, Mode, Progress, StateFile, clean, is_root};
 
 use crate::logging::LogFlags;
 use crate::process::signals;
@@ -35,7 +37,7 @@ impl DataDir {
 /// are started, on loopback addresses.
 #[derive(clap::Args)]
 #[command(
-    after_help = "Examples:\n  tricorn up\n  tricorn up --detach --data-dir /srv/tricorn\n  tricorn up --servers 1 --workers 1 --api-port 16443"
+    after_help = "Examples:\n  tricorn up\n  tricorn up --detach --data-dir /srv/tricorn\n  tricorn up --servers 1 --workers 1 --api-port 16443\n  tricorn up --workers 3 --subnets 2 --ip-families ipv4,ipv6 --mtu 1400"
 )]
 pub struct Args {
     /// Number of servers; an odd number is best
@@ -52,9 +54,24 @@ pub struct Args {
     /// Port of the Kubernetes API on 127.0.0.1; 0 picks a free one
     #[arg(long, env = "TRICORN_UP_API_PORT", default_value_t = 6443)]
     api_port: u16,
-    /// The /24 network of the hosts, as A.B.C.0. It is isolated from the machine's other networks
+    /// The first /24 subnet of the hosts, as A.B.C.0. It is isolated from the machine's other networks
     #[arg(long, env = "TRICORN_UP_SUBNET", default_value = "172.30.0.0")]
     subnet: Ipv4Addr,
+    /// Number of subnets, joined by a router; servers and workers each take them in turn
+    #[arg(long, env = "TRICORN_UP_SUBNETS", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=9))]
+    subnets: u8,
+    /// IP families of hosts, pods and Services, primary first: ipv4, ipv6, ipv4,ipv6 or ipv6,ipv4
+    #[arg(long, env = "TRICORN_UP_IP_FAMILIES", default_value = "ipv4", value_name = "FAMILIES")]
+    ip_families: IpFamilies,
+    /// MTU of the hosts' links, in bytes
+    #[arg(long, env = "TRICORN_UP_MTU", default_value_t = 1500, value_parser = clap::value_parser!(u16).range(576..))]
+    mtu: u16,
+    /// Drop ICMP between hosts, except for IPv6 neighbour discovery
+    #[arg(long, env = "TRICORN_UP_FILTER_ICMP")]
+    filter_icmp: bool,
+    /// Built-in components to disable
+    #[arg(long, env = "TRICORN_UP_DISABLE", value_delimiter = ',', value_name = "COMPONENT")]
+    disable: Vec<Addon>,
     /// Timeout of each startup step, in seconds
     #[arg(long, env = "TRICORN_UP_TIMEOUT", default_value_t = 120)]
     timeout: u64,
@@ -118,6 +135,8 @@ impl Args {
         config.servers = self.servers;
         config.workers = self.workers.unwrap_or(if is_root() { 2 } else { 0 });
         config.subnet = self.subnet;
+        config.layout = Layout { subnets: self.subnets, families: self.ip_families, mtu: self.mtu, filter_icmp: self.filter_icmp };
+        config.disabled = self.disable.iter().filter_map(Addon::to_possible_value).map(|value| value.get_name().to_owned()).collect();
         config.api_port = self.api_port;
         config.deadline = Duration::from_secs(self.timeout);
         config.server_args = self.log.passed_on(&self.server_arg);
@@ -175,8 +194,10 @@ impl Args {
         command.arg(&config.binary).args(["up", "--report", "--data-dir"]).arg(&config.data_dir);
         command.args(["--servers", &config.servers.to_string(), "--workers", &config.workers.to_string()]);
         command.args(["--api-port", &self.api_port.to_string(), "--subnet", &self.subnet.to_string()]);
+        command.args(["--subnets", &self.subnets.to_string(), "--ip-families", &self.ip_families.to_string()]);
+        command.args(["--mtu", &self.mtu.to_string()]).args(self.filter_icmp.then_some("--filter-icmp"));
         command.args(["--timeout", &self.timeout.to_string()]).args(self.log.passed_on(&[]));
-        for (flag, values) in [("--server-arg", &self.server_arg), ("--agent-arg", &self.agent_arg)] {
+        for (flag, values) in [("--server-arg", &self.server_arg), ("--agent-arg", &self.agent_arg), ("--disable", &config.disabled)] {
             command.args(values.iter().map(|value| format!("{flag}={value}")));
         }
         command.env_remove("TRICORN_DETACH").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);

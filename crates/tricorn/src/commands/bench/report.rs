@@ -10,7 +10,7 @@ use kube::api::{Api, DeleteParams, ListParams, ObjectMeta, PostParams};
 use serde::Serialize;
 use tricorn_bench::ProgressFn;
 use tricorn_bench::failover::first_write;
-use tricorn_testbed::{Cluster, ClusterConfig, Role, Silent, is_root, kill, start, status};
+use tricorn_testbed::{Cluster, ClusterConfig, Role, Silent, is_root, kill_processes, start, status};
 
 use super::api_servers::{self, ApiResults};
 use super::dns::{self, DnsResults};
@@ -136,7 +136,7 @@ async fn measure(args: &Args, cluster: &Cluster, progress: ProgressFn<'_>) -> Re
     progress("three servers, restarted");
     let names: Vec<String> = cluster.file().read()?.servers().map(|server| server.name.clone()).collect();
     for name in &names {
-        kill(cluster.file(), name).await?;
+        kill_processes(cluster.file(), name).await?;
     }
     let started = Instant::now();
     for name in &names {
@@ -155,7 +155,7 @@ async fn failover(cluster: &Cluster) -> Result<f64> {
     let objects: Api<ConfigMap> = Api::namespaced(tricorn_client::from_kubeconfig(&text).await?, "default");
     objects.list(&ListParams::default().limit(1)).await.context("read before the kill")?;
     let started = Instant::now();
-    kill(cluster.file(), &leader).await?;
+    kill_processes(cluster.file(), &leader).await?;
     let create = async |objects: Api<ConfigMap>| {
         let metadata = ObjectMeta { generate_name: Some("failover-".into()), ..ObjectMeta::default() };
         objects.create(&PostParams::default(), &ConfigMap { metadata, ..ConfigMap::default() }).await.is_ok()
