@@ -1,5 +1,4 @@
-//! Tests of processes, links and cleanup on real hosts, with a script in place of the `tricorn` binary.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
+//! The processes, links and cleanup of hosts.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -8,7 +7,7 @@ use std::time::{Duration, Instant};
 use nix::fcntl::{Flock, FlockArg};
 use tricorn_testbed::{
     Cluster, ClusterConfig, Delay, Desired, Disk, EXIT_LOG_PREFIX, Error, HostRecord, Hosts, HostsConfig, Layout, Mode, Network, Role,
-    Silent, StateFile, Survives, clean, cut_power, delay, exec_command, is_root,
+    Silent, StateFile, Survives, clean, cut_power, delay, exec_command,
 };
 
 /// Acts like a server that never becomes ready, and starts a process that outlives its parent, as a containerd shim does.
@@ -21,7 +20,7 @@ fn write_script(dir: &Path, script: &str) -> PathBuf {
     path
 }
 
-fn config(dir: &Path, script: &str) -> ClusterConfig {
+pub fn config(dir: &Path, script: &str) -> ClusterConfig {
     let mut config = ClusterConfig::new(dir.join("data"), write_script(dir, script));
     config.servers = 2;
     config.workers = 0;
@@ -33,15 +32,6 @@ fn config(dir: &Path, script: &str) -> ClusterConfig {
 fn namespaces(id: &str) -> Vec<String> {
     let Ok(dir) = std::fs::read_dir("/run/netns") else { return Vec::new() };
     dir.map(|e| e.unwrap().file_name().into_string().unwrap()).filter(|n| n.contains(id)).collect()
-}
-
-macro_rules! need_root {
-    () => {
-        if !is_root() {
-            eprintln!("skipped: hosts in network namespaces need root");
-            return;
-        }
-    };
 }
 
 #[tokio::test(flavor = "multi_thread")]
