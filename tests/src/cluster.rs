@@ -141,9 +141,14 @@ impl TestCluster {
         self.kubectl_args(&["apply", "-f", path.to_str().expect("a path")]).await
     }
 
-    /// Runs a command on a host.
+    /// Runs a command on a host, or on `client`, the machine outside the cluster.
     pub async fn on(&self, host: &str, line: &str) -> CommandOutput {
-        let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+        self.on_args(host, &line.split_whitespace().collect::<Vec<_>>()).await
+    }
+
+    /// Like [`TestCluster::on`], with arguments that hold spaces.
+    pub async fn on_args(&self, host: &str, argv: &[&str]) -> CommandOutput {
+        let words: Vec<String> = argv.iter().copied().map(str::to_owned).collect();
         let command = exec_command(self.file(), host, &words).expect("a command on a host");
         let command = command.as_std();
         let arguments: Vec<_> = command.get_args().collect();

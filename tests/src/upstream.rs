@@ -1,4 +1,4 @@
-//! Installs and caches upstream Kubernetes and Helm binaries.
+//! Installs and caches upstream binaries: Kubernetes, Helm and Traefik.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,7 +13,18 @@ const INSTALL_TIMEOUT: Duration = Duration::from_mins(10);
 /// # Panics
 /// If the installation fails.
 pub async fn upstream(program: &str) -> Option<PathBuf> {
-    let output = run_within::<&str>(INSTALL_TIMEOUT, concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/upstream"), &[], &[]).await;
+    install("upstream", &[], program).await
+}
+
+/// The path of Traefik, as [`upstream`] gives that of other programs.
+pub async fn traefik() -> Option<PathBuf> {
+    install("conda", &["traefik=3.7.1"], "traefik").await
+}
+
+/// Runs a script of `deploy/`, which prints the folder that holds `program`.
+async fn install(script: &str, arguments: &[&str], program: &str) -> Option<PathBuf> {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy").join(script);
+    let output = run_within(INSTALL_TIMEOUT, script, arguments, &[]).await;
     if output.code == Some(0) && output.out.is_empty() {
         eprintln!("skipped: {}", output.err);
         return None;

@@ -56,15 +56,11 @@ pub fn build_images(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Writes the archive `file` into `dir`: the image `name`, with busybox and the machine's `program` as its entry point. `libraries` are
-/// copied to the paths that they have on the machine.
-pub fn build_program_image(dir: &Path, file: &str, name: &str, program: &Path, libraries: &[PathBuf]) -> Result<()> {
+/// Writes the archive `file` into `dir`: the image `name`, with busybox and the statically linked `program` as its entry point.
+pub fn build_program_image(dir: &Path, file: &str, name: &str, program: &Path) -> Result<()> {
     let build = || {
         let mut layer = Layer::new();
         layer.file("app/program", 0o755, &std::fs::read(program)?)?;
-        for library in libraries {
-            layer.file(library.to_string_lossy().trim_start_matches('/'), 0o755, &std::fs::read(library)?)?;
-        }
         write_image(dir, file, name, &[&base_layer()?, &layer.finish()?], &json!({ "Entrypoint": ["/app/program"] }))
     };
     build().map_err(|e| Error::io(format!("build an image of {}", program.display()), e))
