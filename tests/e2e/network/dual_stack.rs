@@ -122,7 +122,7 @@ async fn services_answer(cluster: &TestCluster) {
 
 async fn udp_flows_survive_an_agent_restart(cluster: &TestCluster) {
     // busybox has no UDP server, so the host's Python runs in the network namespace of each pod, until the host goes down.
-    let serve = r#"nsenter --target "$(busybox pidof -s httpd)" --net python3 -c "$0" > /dev/null 2>&1 &"#;
+    let serve = r#"nsenter --target "$(busybox pidof httpd)" --net python3 -c "$0" > /dev/null 2>&1 &"#;
     for node in NODES {
         cluster.on_args(node, &["sh", "-c", serve, UDP_SERVER]).await.ok();
     }

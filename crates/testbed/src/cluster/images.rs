@@ -56,11 +56,18 @@ pub fn build_images(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Writes the archive `file` into `dir`: the image `name`, with busybox and the statically linked `program` as its entry point.
+/// Writes the archive `file` into `dir`: the image `name`, with busybox and `program` as its entry point. The image has the
+/// machine's dynamic loader but no libraries, which is enough for programs written in Go.
 pub fn build_program_image(dir: &Path, file: &str, name: &str, program: &Path) -> Result<()> {
     let build = || {
         let mut layer = Layer::new();
         layer.file("app/program", 0o755, &std::fs::read(program)?)?;
+        for (folder, loader) in [("lib64", "lib64/ld-linux-x86-64.so.2"), ("lib", "lib/ld-linux-aarch64.so.1")] {
+            if let Ok(bytes) = std::fs::read(Path::new("/").join(loader)) {
+                layer.dir(folder, 0o755)?;
+                layer.file(loader, 0o755, &bytes)?;
+            }
+        }
         write_image(dir, file, name, &[&base_layer()?, &layer.finish()?], &json!({ "Entrypoint": ["/app/program"] }))
     };
     build().map_err(|e| Error::io(format!("build an image of {}", program.display()), e))
