@@ -11,7 +11,7 @@ use std::time::Duration;
 use kube::Api;
 use parking_lot::Mutex;
 use tricorn_e2e::TestCluster;
-use tricorn_testbed::{kill, start};
+use tricorn_testbed::{kill_processes, start};
 
 use controller::{Operator, define};
 use user::User;
@@ -52,7 +52,7 @@ async fn an_operator_outlives_its_instances_and_a_server() {
 
     // Kill the leader. The watches resume on another server.
     let leader = cluster.leader().await;
-    kill(cluster.file(), &leader).await.unwrap();
+    kill_processes(cluster.file(), &leader).await.unwrap();
     user.applies(&[("rose", "white"), ("oak", "old")]).await;
     start(cluster.file(), &leader).await.unwrap();
     cluster.testbed.server_ready(&leader).await.unwrap();

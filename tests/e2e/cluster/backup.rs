@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{WatchEvent, WatchParams};
 use tricorn_e2e::single_server::arguments;
 use tricorn_e2e::{SingleServer, TestCluster, binary, run, until, within};
-use tricorn_testbed::{kill, start};
+use tricorn_testbed::{kill_processes, start};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const SERVERS: [&str; 3] = ["s1", "s2", "s3"];
@@ -33,7 +33,7 @@ async fn snapshot_restores_a_lost_cluster() {
     let data = cluster.testbed.dir().join("s1").display().to_string();
     tricorn(&["snapshot", "restore", &file, "--data-dir", &data]).await.fails(1, &["in use by another tricorn process"]);
     for server in SERVERS {
-        kill(cluster.file(), server).await.unwrap();
+        kill_processes(cluster.file(), server).await.unwrap();
     }
     // Simulate a new disk that has only the files saved with the backup.
     let dir = Path::new(&data);
@@ -103,7 +103,7 @@ async fn worker_follows_the_store_across_restores() {
     let tricorn = async |arguments: &[&str]| run(binary(), arguments, &[("KUBECONFIG", &cluster.testbed.kubeconfig())]).await.ok();
     let path = |name: &str| cluster.scratch(name).display().to_string();
     let restore = async |name: &str| {
-        kill(cluster.file(), "s1").await.unwrap();
+        kill_processes(cluster.file(), "s1").await.unwrap();
         tricorn(&["snapshot", "restore", &path(name), "--data-dir", &cluster.testbed.dir().join("s1").display().to_string()]).await;
         start(cluster.file(), "s1").await.unwrap();
         cluster.testbed.server_ready("s1").await.unwrap();

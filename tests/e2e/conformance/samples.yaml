@@ -55,7 +55,8 @@ v1/serviceaccounts:
   object: {automountServiceAccountToken: false}
   change: {automountServiceAccountToken: true}
 v1/services:
-  object: {spec: {type: LoadBalancer, selector: {a: b}, ports: [{port: 80}]}}
+  # The class keeps the built-in load balancer from writing to the status.
+  object: {spec: {type: LoadBalancer, loadBalancerClass: example.com/other, selector: {a: b}, ports: [{port: 80}]}}
   change: {spec: {selector: {a: c}}}
   status: {status: {loadBalancer: {ingress: [{ip: 203.0.113.1, ipMode: VIP}]}}}
 
