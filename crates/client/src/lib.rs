@@ -8,6 +8,7 @@ mod events;
 mod informer;
 mod informers;
 pub mod leader;
+pub mod load_balancers;
 mod metadata;
 mod metrics;
 mod objects;
