@@ -4,29 +4,21 @@ mod load;
 
 use std::fs::File;
 use std::net::{IpAddr, SocketAddr};
-use std::ops::Range;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use futures::{StreamExt, TryStreamExt, stream};
-use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::api::{Api, PostParams};
-use serde_json::{from_value, json};
 use tokio::process::{Child, Command};
 
 use crate::compare::{Pair, alternate};
 use crate::measure::{Measurement, Run};
-use crate::{ProgressFn, ReservedPort};
+use crate::{ProgressFn, ReservedPort, services};
 use load::Question;
 
 /// How long a server may take to list all Services.
 const READY_TIMEOUT: Duration = Duration::from_secs(300);
-/// Services that are created at the same time.
-const CREATORS: usize = 32;
 
 /// A running DNS server, which is killed when this is dropped.
 pub struct DnsServer {
@@ -88,27 +80,6 @@ impl DnsServer {
     }
 }
 
-/// Creates the Services of these numbers, each with an EndpointSlice of two endpoints. Returns their cluster IPs, in order.
-pub async fn create_services(kubeconfig: &Path, numbers: Range<usize>) -> Result<Vec<IpAddr>> {
-    let client: kube::Client = crate::api::config(kubeconfig).await?.try_into()?;
-    let (services, slices) = (Api::<Service>::namespaced(client.clone(), "default"), Api::<EndpointSlice>::namespaced(client, "default"));
-    let create = async |number: usize| {
-        let (name, ports) = (service_name(number), json!([{"name": "http", "port": 80, "protocol": "TCP"}]));
-        let endpoints = [0, 1].map(|odd| json!({"addresses": [format!("10.42.{}.{}", number / 100 % 256, number % 100 * 2 + odd + 2)]}));
-        let metadata = json!({"name": name, "labels": {"kubernetes.io/service-name": name}});
-        let slice = from_value(json!({"metadata": metadata, "addressType": "IPv4", "ports": ports, "endpoints": endpoints}))?;
-        let service = from_value(json!({"metadata": {"name": name}, "spec": {"ports": ports}}))?;
-        let service = services.create(&PostParams::default(), &service).await.with_context(|| format!("create Service {name}"))?;
-        slices.create(&PostParams::default(), &slice).await.with_context(|| format!("create EndpointSlice {name}"))?;
-        service.spec.and_then(|spec| spec.cluster_ip?.parse::<IpAddr>().ok()).with_context(|| format!("Service {name} has no cluster IP"))
-    };
-    stream::iter(numbers).map(create).buffered(CREATORS).try_collect().await
-}
-
-fn service_name(number: usize) -> String {
-    format!("service-{number}")
-}
-
 /// The results for one number of Services.
 pub enum Figures {
     /// Tricorn's results, when no CoreDNS was given.
@@ -128,7 +99,7 @@ pub async fn measure(
 ) -> Result<Figures> {
     let questions = |suffix: &str, exists: bool| -> Result<Arc<[Question]>> {
         let question = |(number, address): (usize, &IpAddr)| {
-            Question::new(&format!("{}.{suffix}.svc.cluster.local.", service_name(number)), exists.then_some(*address))
+            Question::new(&format!("{}.{suffix}.svc.cluster.local.", services::name(number)), exists.then_some(*address))
         };
         addresses.iter().enumerate().map(question).collect()
     };

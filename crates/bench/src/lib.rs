@@ -1,4 +1,5 @@
-//! Load generators and reports that compare Tricorn with etcd, kube-apiserver and CoreDNS: throughput, latency, CPU time and memory.
+//! Load generators and reports that compare Tricorn with etcd, kube-apiserver, kube-proxy and CoreDNS: throughput, latency, CPU time
+//! and memory.
 //!
 //! Servers are observed only through their APIs and `/proc`. This crate must not depend on the store or any other component.
 
@@ -15,7 +16,9 @@ mod link_proxy;
 mod measure;
 mod port;
 mod process;
+pub mod proxy;
 pub mod report;
+pub mod services;
 pub mod tail_latency;
 mod upstream;
 mod watch;

@@ -48,6 +48,14 @@ pub fn peak_rss_bytes(pid: u32) -> Option<u64> {
     bytes_of(pid, "VmHWM:")
 }
 
+/// The CPU time of the children that a process has waited for, in steps of 10 ms.
+pub(crate) fn reaped_children_cpu(pid: u32) -> Option<Duration> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // `cutime` and `cstime` are fields 16 and 17. The name in field 2 may hold any character.
+    let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(13).take(2).map(|ticks| ticks.parse::<u64>().ok()).sum::<Option<u64>>()?;
+    Some(Duration::from_millis(ticks * 10))
+}
+
 fn usage_of(pid: u32) -> Option<Usage> {
     // `/proc` has this time only in hundredths of a second, which is too coarse for short workloads.
     let clock = clock_getcpuclockid(Pid::from_raw(pid.try_into().ok()?)).ok()?;
@@ -71,6 +79,13 @@ mod tests {
         let cpu = || usage(&[std::process::id()]).unwrap().cpu;
         let samples = [cpu(), cpu(), cpu()];
         assert!(samples.is_sorted_by(|before, after| before < after), "{samples:?}");
+    }
+
+    #[test]
+    fn the_cpu_time_of_a_child_counts_once_it_was_waited_for() {
+        let before = reaped_children_cpu(std::process::id()).unwrap();
+        std::process::Command::new("sh").args(["-c", "i=0; while [ $i -lt 100000 ]; do i=$((i + 1)); done"]).status().unwrap();
+        assert!(reaped_children_cpu(std::process::id()).unwrap() > before);
     }
 
     #[test]

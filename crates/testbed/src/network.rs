@@ -116,6 +116,11 @@ impl Network {
         self.layout.families.select(ipv4.into(), ipv6.into())
     }
 
+    /// The primary address of the machine outside the cluster.
+    pub fn client_address(&self) -> IpAddr {
+        self.addresses(0, client::NUMBER).0
+    }
+
     /// Makes the bridges drop exactly the traffic that crosses `cuts` between `hosts`, and ICMP if the layout says so. The ebtables table is
     /// replaced atomically.
     pub async fn apply_cuts(&self, cuts: &[Cut], hosts: &[HostRecord]) -> Result<()> {

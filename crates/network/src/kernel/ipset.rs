@@ -77,7 +77,7 @@ impl Set {
             (SetKind::Network, Entry::Network(network)) => Some(Entry::Network(network.trunc())),
             (SetKind::AddressPort, entry @ Entry::AddressPort(..)) => Some(entry),
             (kind, entry) => {
-                tracing::error!(kind = protocol::type_name(kind), address = %entry.address(), "an entry does not fit the type of its IP set");
+                tracing::error!(kind = protocol::type_name(kind), address = %entry.address(), "an entry does not fit its IP set");
                 None
             }
         }

@@ -4,6 +4,7 @@ mod api_servers;
 mod client_memory;
 mod dns;
 mod impairments;
+mod proxy;
 mod report;
 mod stores;
 mod tail_latency;
@@ -14,6 +15,7 @@ use anyhow::{Context, Result};
 use clap::Subcommand;
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use serde::Serialize;
+use tricorn_bench::proxy::{ProxyArgs, ProxyResults};
 use tricorn_bench::{api, compare, kv};
 
 use self::impairments::{ImpairmentResults, LOSSES_PERCENT, ROUND_TRIPS_MS, SYNCS_MS};
@@ -82,6 +84,8 @@ enum Action {
     /// Run the DNS server that `bench dns` measures
     #[command(hide = true)]
     DnsServer(dns::ServerArgs),
+    /// Compare the cost of an endpoint change with kube-proxy, and measure that of a pod under NetworkPolicies (needs root)
+    Proxy(ProxyArgs),
     /// Run all benchmarks and print one report (needs root, strace and etcd)
     Report(report::Args),
 }
@@ -127,6 +131,7 @@ impl Args {
             }
             Action::Dns(args) => render(&Box::pin(dns::run(&args, scratch()?.path(), &progress)).await?, dns::DnsResults::to_text),
             Action::DnsServer(args) => return Box::pin(dns::serve(args)).await,
+            Action::Proxy(args) => render(&Box::pin(proxy::run(&args, scratch()?.path(), &progress)).await?, ProxyResults::to_text),
             Action::Report(args) => render(&Box::pin(report::run(&args, scratch()?.path(), &progress)).await?, report::Report::to_text),
         }?;
         display.finish();

@@ -12,7 +12,7 @@ use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 use tricorn_bench::compare::Comparison;
 use tricorn_bench::dns::{self, DnsServer, Figures};
-use tricorn_bench::{Measurement, ProgressFn, report};
+use tricorn_bench::{Measurement, ProgressFn, report, services};
 use tricorn_client::{Informers, Recorder};
 use tricorn_dns::DnsConfig;
 use tricorn_testbed::{Cluster, ClusterConfig, Mode, Silent};
@@ -73,7 +73,7 @@ async fn measure(args: &Args, kubeconfig: &Path, dir: &Path, progress: ProgressF
     let (mut addresses, mut alone, mut pairs) = (Vec::new(), Vec::new(), Vec::new());
     for count in args.services.iter().map(|count| usize::from(*count)).collect::<std::collections::BTreeSet<_>>() {
         progress(&format!("creating {count} Services"));
-        addresses.extend(dns::create_services(kubeconfig, addresses.len()..count).await?);
+        addresses.extend(services::create(kubeconfig, addresses.len()..count).await?);
         let ours = DnsServer::start(&dir.join("dns.log"), |address| {
             let mut command = Command::new(current_exe()?);
             command.args(["bench", "dns-server", "--listen", &address.to_string(), "--kubeconfig"]).arg(kubeconfig);
