@@ -1,24 +1,23 @@
-//! Health checks for load balancers: the proxy's own on port 10256, and one for each Service with a `healthCheckNodePort`.
+//! Health checks for load balancers, with kube-proxy's responses: the proxy's own, and those of Services with a `healthCheckNodePort`.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use axum::extract::State;
 use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use axum::{Json, Router};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use k8s_openapi::jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
+use tricorn_meta::IpFamily;
 
-use crate::error::{Error, Result};
-use crate::services::ServicePort;
+use crate::metrics::Metrics;
 
 /// The proxy is unhealthy while a change has waited longer than this for a sync.
 const MAX_SYNC_DELAY: Duration = Duration::from_secs(60);
@@ -26,63 +25,124 @@ const MAX_SYNC_DELAY: Duration = Duration::from_secs(60);
 const MAX_CONNECTIONS: usize = 256;
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_CONNECTION_AGE: Duration = Duration::from_secs(60);
+const LISTEN_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+struct FamilyHealth {
+    last_synced: Option<Timestamp>,
+    /// When the oldest change arrived that a sync has taken and not yet written.
+    syncing_since: Option<Instant>,
+}
 
 #[derive(Debug, Default)]
 struct HealthState {
-    has_synced: bool,
-    /// When the oldest change that is not yet synced arrived.
-    pending_since: Option<Instant>,
-    /// The node is being removed, so load balancers should stop using it.
-    node_terminating: bool,
+    families: BTreeMap<IpFamily, FamilyHealth>,
+    /// When the oldest change arrived that no sync has taken.
+    queued_since: Option<Instant>,
+    node_eligible: bool,
 }
 
-/// The proxy's health, shared by the sync loop and the health check server.
-#[derive(Clone, Debug, Default)]
+impl HealthState {
+    fn is_family_healthy(&self, family: &FamilyHealth, now: Instant) -> bool {
+        family.last_synced.is_some() && family.syncing_since.or(self.queued_since).is_none_or(|since| now < since + MAX_SYNC_DELAY)
+    }
+
+    fn is_healthy(&self, now: Instant) -> bool {
+        self.families.values().all(|family| self.is_family_healthy(family, now))
+    }
+}
+
+/// The proxy's health, shared by the sync loop and the health check servers.
+#[derive(Clone, Debug)]
 pub(crate) struct Health {
     state: Arc<Mutex<HealthState>>,
 }
 
 impl Health {
-    /// Records that a change is waiting for a sync.
-    pub(crate) fn mark_pending(&self) {
-        self.state.lock().pending_since.get_or_insert_with(Instant::now);
+    pub(crate) fn new(families: impl Iterator<Item = IpFamily>) -> Self {
+        let families = families.map(|family| (family, FamilyHealth::default())).collect();
+        Self { state: Arc::new(Mutex::new(HealthState { families, ..HealthState::default() })) }
     }
 
-    /// Records a successful sync.
-    pub(crate) fn mark_synced(&self, node_terminating: bool) {
-        *self.state.lock() = HealthState { has_synced: true, pending_since: None, node_terminating };
+    pub(crate) fn change_queued(&self) {
+        self.state.lock().queued_since.get_or_insert_with(Instant::now);
     }
 
-    fn is_live(&self) -> bool {
-        let state = self.state.lock();
-        state.has_synced && state.pending_since.is_none_or(|since| since.elapsed() < MAX_SYNC_DELAY)
+    pub(crate) fn sync_started(&self) {
+        let mut state = self.state.lock();
+        let since = state.queued_since.take().unwrap_or_else(Instant::now);
+        for family in state.families.values_mut() {
+            family.syncing_since.get_or_insert(since);
+        }
     }
 
-    fn is_eligible(&self) -> bool {
-        self.is_live() && !self.state.lock().node_terminating
+    pub(crate) fn synced(&self, family: IpFamily) {
+        self.state.lock().families.insert(family, FamilyHealth { last_synced: Some(Timestamp::now()), syncing_since: None });
     }
 
-    fn response(&self, healthy: bool) -> (StatusCode, Json<Value>) {
-        (status_code(healthy), Json(json!({ "nodeEligible": self.is_eligible(), "healthy": healthy })))
+    pub(crate) fn set_node_eligible(&self, eligible: bool) {
+        self.state.lock().node_eligible = eligible;
     }
 
-    fn router(self) -> Router {
-        Router::new()
-            .route("/healthz", any(async |State(health): State<Self>| health.response(health.is_eligible())))
-            .route("/livez", any(async |State(health): State<Self>| health.response(health.is_live())))
-            .fallback(async || (StatusCode::NOT_FOUND, "404 page not found\n"))
-            .with_state(self)
+    /// The response of /healthz, which also fails for a node that is being removed, or of /livez.
+    fn response(&self, is_healthz: bool) -> Response {
+        let (state, now, current_time) = (self.state.lock(), Instant::now(), Timestamp::now());
+        let (healthy, text) = (state.is_healthy(now), |time: Option<Timestamp>| time.unwrap_or(Timestamp::UNIX_EPOCH).to_string());
+        let passes = healthy && (state.node_eligible || !is_healthz);
+        let last_updated = if passes { Some(current_time) } else { state.families.values().filter_map(|family| family.last_synced).max() };
+        let mut body = json!({ "lastUpdated": text(last_updated), "currentTime": current_time.to_string(), "healthy": healthy });
+        if is_healthz {
+            body["nodeEligible"] = json!(state.node_eligible);
+        }
+        for (name, family) in &state.families {
+            body["status"][name.as_str()] =
+                json!({ "lastUpdated": text(family.last_synced), "healthy": state.is_family_healthy(family, now) });
+        }
+        respond(passes, body)
+    }
+
+    /// The response of the health check node port of `service`, which is `NAMESPACE/NAME`.
+    pub(crate) fn service_response(&self, service: &str, local_endpoints: usize) -> Response {
+        let (healthy, (namespace, name)) = (self.state.lock().is_healthy(Instant::now()), service.split_once('/').unwrap_or_default());
+        let body = json!({ "service": { "namespace": namespace, "name": name }, "localEndpoints": local_endpoints, "serviceProxyHealthy": healthy });
+        ([("x-load-balancing-endpoint-weight", local_endpoints.to_string())], respond(healthy && local_endpoints > 0, body)).into_response()
+    }
+
+    /// Serves /healthz and /livez on all addresses of the host. It never returns.
+    pub(crate) async fn serve(&self, port: u16, metrics: &Metrics) {
+        let check = |is_healthz: bool| {
+            let (health, metrics) = (self.clone(), metrics.clone());
+            any(move || {
+                let response = health.response(is_healthz);
+                metrics.health_checked(is_healthz, response.status().as_u16());
+                std::future::ready(response)
+            })
+        };
+        let router = Router::new().route("/healthz", check(true)).route("/livez", check(false));
+        let router = router.fallback(async || (StatusCode::NOT_FOUND, "404 page not found\n"));
+        let mut warned = false;
+        loop {
+            match tricorn_net::listen_on_all(port) {
+                Ok(listener) => return serve(listener, router).await,
+                Err(_) if warned => {}
+                Err(error) => tracing::warn!(port, %error, "failed to listen for the proxy's health checks; retrying"),
+            }
+            warned = true;
+            tokio::time::sleep(LISTEN_RETRY_DELAY).await;
+        }
     }
 }
 
-fn status_code(healthy: bool) -> StatusCode {
-    if healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+fn respond(passes: bool, body: Value) -> Response {
+    let status = if passes { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (status, [("x-content-type-options", "nosniff")], Json(body)).into_response()
 }
 
-/// Serves `router` until `stop`. `axum::serve` is not used because it has no connection limit and no timeouts.
-async fn serve(listener: TcpListener, router: Router, stop: CancellationToken) {
+/// Serves `router`, and never returns. `axum::serve` is not used because it has no connection limit and no timeouts.
+pub(crate) async fn serve(listener: TcpListener, router: Router) {
     let mut connections = JoinSet::new();
-    while let Some((stream, _)) = stop.run_until_cancelled(tricorn_net::accept(&listener)).await {
+    loop {
+        let (stream, _) = tricorn_net::accept(&listener).await;
         while connections.try_join_next().is_some() {}
         if connections.len() < MAX_CONNECTIONS {
             let connection = hyper::server::conn::http1::Builder::new()
@@ -94,93 +154,34 @@ async fn serve(listener: TcpListener, router: Router, stop: CancellationToken) {
     }
 }
 
-async fn listen(address: SocketAddr) -> Result<TcpListener> {
-    TcpListener::bind(address).await.map_err(|source| Error::Io { operation: format!("listen on {address}"), source })
-}
-
-/// Serves /healthz and /livez on `address` until `stop`.
-pub(crate) async fn serve_health(address: SocketAddr, health: Health, stop: CancellationToken) -> Result<()> {
-    serve(listen(address).await?, health.router(), stop).await;
-    Ok(())
-}
-
-/// What a health check node port reports.
-#[derive(Debug)]
-struct ServiceHealth {
-    /// `NAMESPACE/NAME`.
-    service: String,
-    local_endpoints: usize,
-}
-
-/// Responds on every path, as kube-proxy does.
-async fn service_health(State(health): State<Arc<Mutex<ServiceHealth>>>) -> (StatusCode, Json<Value>) {
-    let health = health.lock();
-    let (namespace, name) = health.service.split_once('/').unwrap_or_default();
-    let body = json!({
-        "service": { "namespace": namespace, "name": name },
-        "localEndpoints": health.local_endpoints,
-        "serviceProxyHealthy": true,
-    });
-    (status_code(health.local_endpoints > 0), Json(body))
-}
-
-/// One listener for each health check node port.
-#[derive(Debug, Default)]
-pub(crate) struct NodePortChecks {
-    listeners: BTreeMap<u16, (CancellationToken, Arc<Mutex<ServiceHealth>>)>,
-    tasks: JoinSet<()>,
-}
-
-impl NodePortChecks {
-    /// Opens and closes listeners to match `ports`, and updates their endpoint counts.
-    pub(crate) async fn update(&mut self, ports: &[ServicePort], stop: &CancellationToken) {
-        while self.tasks.try_join_next().is_some() {}
-        let mut wanted: BTreeMap<u16, ServiceHealth> = BTreeMap::new();
-        for port in ports.iter().filter(|port| port.external_local) {
-            if let Some(node_port) = port.health_check_node_port {
-                let local = port.endpoints.iter().filter(|endpoint| endpoint.local && endpoint.ready).count();
-                let health = wanted.entry(node_port).or_insert_with(|| ServiceHealth { service: port.service.clone(), local_endpoints: 0 });
-                health.local_endpoints = health.local_endpoints.max(local);
-            }
-        }
-        for (_, (stop_listener, _)) in self.listeners.extract_if(.., |port, _| !wanted.contains_key(port)) {
-            stop_listener.cancel();
-        }
-        for (port, health) in wanted {
-            if let Some((_, served)) = self.listeners.get(&port) {
-                *served.lock() = health;
-                continue;
-            }
-            match listen(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))).await {
-                Ok(listener) => {
-                    let (stop_listener, health) = (stop.child_token(), Arc::new(Mutex::new(health)));
-                    let router = Router::new().fallback(service_health).with_state(health.clone());
-                    self.tasks.spawn(serve(listener, router, stop_listener.clone()));
-                    self.listeners.insert(port, (stop_listener, health));
-                }
-                Err(error) => tracing::warn!(service = health.service, %error, "failed to open a health check node port"),
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn a_terminating_node_is_live_but_not_eligible() {
-        let (listener, health) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Health::default());
-        let address = listener.local_addr().unwrap();
-        let _server = JoinSet::from_iter([serve(listener, health.clone().router(), CancellationToken::new())]);
-        let get = async |path: &str| {
-            let request = axum::http::Request::get(path).body(String::new()).unwrap();
-            tricorn_net::send_request(tokio::net::TcpStream::connect(address).await.unwrap(), request).await.unwrap().0.status().as_u16()
-        };
-        assert_eq!([get("/healthz").await, get("/livez").await, get("/other").await], [503, 503, 404]);
-        health.mark_synced(false);
-        assert_eq!([get("/healthz").await, get("/livez").await], [200, 200]);
-        health.mark_synced(true);
-        assert_eq!([get("/healthz").await, get("/livez").await], [503, 200]);
+    #[test]
+    fn a_node_that_is_being_removed_is_live_but_not_eligible() {
+        let health = Health::new(IpFamily::ALL.into_iter());
+        let codes = || [true, false].map(|is_healthz| health.response(is_healthz).status().as_u16());
+        health.set_node_eligible(true);
+        health.synced(IpFamily::V4);
+        assert_eq!(codes(), [503, 503]);
+        health.synced(IpFamily::V6);
+        assert_eq!(codes(), [200, 200]);
+        health.set_node_eligible(false);
+        assert_eq!(codes(), [503, 200]);
+    }
+
+    #[test]
+    fn a_change_that_arrives_during_a_sync_still_counts_as_waiting() {
+        let health = Health::new([IpFamily::V4].into_iter());
+        let stays_healthy = || health.state.lock().is_healthy(Instant::now() + MAX_SYNC_DELAY);
+        health.sync_started();
+        health.change_queued();
+        health.synced(IpFamily::V4);
+        assert!(!stays_healthy());
+        health.sync_started();
+        assert!(!stays_healthy());
+        health.synced(IpFamily::V4);
+        assert!(stays_healthy());
     }
 }

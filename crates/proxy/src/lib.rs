@@ -1,27 +1,28 @@
-//! The Service proxy: a pure compiler from Services and EndpointSlices to iptables rules, an applier that writes only the differences,
-//! and routes to the pods of other nodes.
+//! The Service proxy: a pure, incremental compiler from Services and EndpointSlices to iptables rules, and the loop that keeps the rules,
+//! the conntrack table and the health checks in line with it.
 //!
-//! It reaches the API only through `tricorn-client`, and must not depend on the kubelet. Chain names and comments are those of kube-proxy,
-//! so that existing tools and runbooks apply.
+//! It reaches the API only through `tricorn-client`, and must not depend on the kubelet. Chain names, comments and metrics are those of
+//! kube-proxy where the two have the same thing, so that existing tools and runbooks apply.
 
-mod apply;
-mod command;
+mod base;
+mod claims;
 mod compile;
+mod config;
 mod conntrack;
-mod error;
+mod dispatch;
+mod endpoints;
 mod health;
-mod jumps;
-mod names;
-mod routes;
-mod ruleset;
+mod listeners;
+mod metrics;
+mod relay;
 mod runner;
 mod services;
+mod sources;
+mod state;
 mod sysctl;
+#[cfg(test)]
+mod tests;
 
-pub use apply::{Applier, cleanup};
-pub use compile::{CompileConfig, compile};
-pub use error::{Error, Result};
-pub use names::{endpoint_chain, service_chain};
-pub use ruleset::{Chain, Ruleset, Table};
-pub use runner::{ProxyConfig, run};
-pub use services::{Endpoint, Protocol, ServicePort, service_ports};
+pub use base::cleanup;
+pub use config::ProxyConfig;
+pub use runner::run;

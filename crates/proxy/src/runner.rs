@@ -1,249 +1,248 @@
-//! The proxy's sync loops, which keep the kernel's rules and routes in line with the Service, EndpointSlice and Node informers.
+//! The sync loop, which keeps the kernel in line with the informers.
 
-use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{Node, Service};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
-use tokio::sync::Notify;
+use futures::future::{BoxFuture, join_all};
+use k8s_openapi::jiff::Timestamp;
+use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tricorn_client::{Informer, Informers, Subscription};
+use tricorn_client::Informers;
+use tricorn_meta::IpFamily;
+use tricorn_network::kernel::iptables::{Applier, Table};
+use tricorn_network::{ReadinessReporter, Result};
 
-use crate::apply::Applier;
-use crate::compile::{CompileConfig, compile};
-use crate::error::Result;
-use crate::health::{Health, NodePortChecks, serve_health};
-use crate::services::{ServicePort, service_ports};
-use crate::{conntrack, routes, sysctl};
+use crate::config::{FamilyConfig, ProxyConfig};
+use crate::health::Health;
+use crate::listeners::Listeners;
+use crate::metrics::Metrics;
+use crate::sources::{Changes, MAX_TRIGGER_TIMES, OwnNode, Sources, Tracker};
+use crate::state::State;
+use crate::{base, conntrack, sysctl};
 
-/// Changes within this time of each other are applied in one sync.
-const BATCH_DELAY: Duration = Duration::from_millis(10);
-/// The minimum time between the starts of two syncs.
-const MIN_SYNC_INTERVAL: Duration = Duration::from_millis(50);
-/// How long conntrack cleanup may delay the next sync. It runs one process for each address and endpoint.
-const CONNTRACK_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the kernel is checked for missing rules and routes.
+/// How many writes in a row an idle proxy makes without delay.
+const WRITE_BURST: u32 = 10;
+/// The time between further writes. The changes that arrive meanwhile are written together.
+const WRITE_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the kernel is checked for missing rules.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-const LISTEN_RETRY_DELAY: Duration = Duration::from_secs(30);
-const TO_BE_DELETED_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 
-/// The settings of one node's proxy.
-#[derive(Clone, Debug)]
-pub struct ProxyConfig {
-    /// This node's name.
-    pub node_name: String,
-    /// The CIDR of all pods.
-    pub cluster_cidr: String,
-    /// The address at which the node itself serves cluster DNS, if it does.
-    pub dns_address: Option<IpAddr>,
-    /// Where /healthz and /livez are served, if anywhere.
-    pub health_address: Option<SocketAddr>,
-    /// Whether to add routes to other nodes' pods.
-    pub routes: bool,
-}
-
-impl ProxyConfig {
-    /// The default settings for the node `node_name`: pods in 10.42.0.0/16, health checks on port 10256, and routes.
-    pub fn new(node_name: impl Into<String>) -> Self {
-        Self {
-            node_name: node_name.into(),
-            cluster_cidr: "10.42.0.0/16".to_owned(),
-            dns_address: None,
-            health_address: Some(SocketAddr::from(([0, 0, 0, 0], 10256))),
-            routes: true,
-        }
-    }
-}
-
-/// Runs the proxy until `shutdown`. Rules and routes stay in the kernel afterwards, so that a restart does not disrupt traffic.
+/// Runs the proxy until `shutdown`. Its rules stay in the kernel afterwards, so that a restart does not disrupt traffic.
 /// [`crate::cleanup`] removes them.
-pub fn run(config: ProxyConfig, informers: Informers, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
-    Box::pin(tricorn_client::restart_on_panic("the proxy", shutdown.clone(), move || {
-        run_loops(config.clone(), informers.clone(), shutdown.clone())
-    }))
-}
-
-async fn run_loops(config: ProxyConfig, informers: Informers, shutdown: CancellationToken) {
-    sysctl::prepare().await;
-    // Closes the health check listeners also when the proxy panics.
-    let stop = shutdown.child_token();
-    let _stop_on_drop = stop.clone().drop_guard();
-    let health = Health::default();
-    let rule_syncer = RuleSyncer::new(&config, &informers, health.clone());
-    let serve = async {
-        let Some(address) = config.health_address else { return stop.cancelled().await };
-        let mut warned = false;
-        while let Err(error) = serve_health(address, health.clone(), stop.clone()).await {
-            if !std::mem::replace(&mut warned, true) {
-                tracing::warn!(%error, "failed to serve the proxy's health checks; retrying");
-            }
-            tokio::time::sleep(LISTEN_RETRY_DELAY).await;
-        }
-    };
-    let routes = async { if config.routes { sync_routes(&config, &informers, &stop).await } else { stop.cancelled().await } };
-    tokio::select! {
-        () = serve => {}
-        () = rule_syncer.run(&stop) => {}
-        () = routes => {}
-    }
-}
-
-/// Wakes `notify` at every change of the cache, until the subscription is dropped.
-fn notify_on_change<K: kube::Resource + Send + Sync + 'static>(
-    cache: &Informer<K>,
-    notify: &Arc<Notify>,
-    health: Option<&Health>,
-) -> Subscription {
-    let (notify, health) = (notify.clone(), health.cloned());
-    cache.subscribe(move |_| {
-        if let Some(health) = &health {
-            health.mark_pending();
-        }
-        notify.notify_one();
+pub fn run(
+    config: ProxyConfig,
+    informers: Informers,
+    readiness: ReadinessReporter,
+    registry: &mut Registry,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    let metrics = Metrics::register(registry, config.families());
+    Box::pin(async move {
+        let sources = Sources::new(informers.of(), &informers.of(), informers.of());
+        let start = || async { Proxy::new(&config, &sources, &metrics).run(config.health_port, &readiness).await };
+        shutdown.run_until_cancelled(tricorn_client::restart_on_panic("the proxy", shutdown.clone(), start)).await;
     })
 }
 
-struct RuleSyncer {
-    config: ProxyConfig,
-    services: Informer<Service>,
-    slices: Informer<EndpointSlice>,
-    nodes: Informer<Node>,
-    changed: Arc<Notify>,
+pub(crate) struct Proxy {
+    node_name: String,
+    sources: Sources,
+    tracker: Tracker,
     health: Health,
-    applier: Applier,
-    checks: NodePortChecks,
-    synced_ports: Vec<ServicePort>,
+    metrics: Metrics,
+    families: Vec<FamilyProxy>,
 }
 
-impl RuleSyncer {
-    fn new(config: &ProxyConfig, informers: &Informers, health: Health) -> Self {
+impl Proxy {
+    pub(crate) fn new(config: &ProxyConfig, sources: &Sources, metrics: &Metrics) -> Self {
+        let health = Health::new(config.families());
         Self {
-            config: config.clone(),
-            services: informers.of(),
-            slices: informers.of(),
-            nodes: informers.of(),
-            changed: Arc::new(Notify::new()),
+            node_name: config.node_name.clone(),
+            sources: sources.clone(),
+            tracker: Tracker::new(sources, config.node_name.clone(), health.clone(), metrics.clone()),
+            families: config.families().map(|family| FamilyProxy::new(config.of_family(family), &health, metrics)).collect(),
+            metrics: metrics.clone(),
             health,
-            applier: Applier::default(),
-            checks: NodePortChecks::default(),
-            synced_ports: Vec::new(),
         }
     }
 
-    async fn run(mut self, stop: &CancellationToken) {
-        let _services = notify_on_change(&self.services, &self.changed, Some(&self.health));
-        let _slices = notify_on_change(&self.slices, &self.changed, Some(&self.health));
-        // Rules made from a partial list would cut off working Services.
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = async { tokio::join!(self.services.synced(), self.slices.synced(), self.nodes.synced()); } => {}
-        }
-        let mut next_verify = Instant::now() + VERIFY_INTERVAL;
-        let mut was_failing = false;
-        loop {
-            let started = Instant::now();
-            let outcome = self.sync(stop).await;
-            match (&outcome, std::mem::replace(&mut was_failing, outcome.is_err())) {
-                (Err(error), false) => tracing::error!(%error, "failed to sync iptables rules; retrying"),
-                (Err(error), true) => tracing::debug!(%error, "failed to sync iptables rules; retrying"),
-                (Ok(()), true) => tracing::info!("iptables rules are in sync again"),
-                (Ok(()), false) => {}
+    /// Never returns.
+    pub(crate) async fn run(self, health_port: Option<u16>, readiness: &ReadinessReporter) {
+        let (health, metrics) = (self.health.clone(), self.metrics.clone());
+        let serve_health = async {
+            if let Some(port) = health_port {
+                health.serve(port, &metrics).await;
             }
-            let wait = async {
-                if outcome.is_err() {
-                    return tokio::time::sleep(RETRY_DELAY).await;
+        };
+        tokio::join!(serve_health, Box::pin(self.sync_loop(readiness)));
+    }
+
+    async fn sync_loop(mut self, readiness: &ReadinessReporter) {
+        // Rules made from a partial list would cut off working Services.
+        self.sources.synced().await;
+        let (mut next_verify, mut limiter) = (Instant::now() + VERIFY_INTERVAL, WriteLimiter(Instant::now()));
+        loop {
+            match self.sync().await {
+                Ok(wrote) => {
+                    readiness.ready();
+                    if wrote && let Some(delay) = limiter.delay_after_write(Instant::now()) {
+                        tokio::time::sleep(delay).await;
+                    }
+                    let _ = tokio::time::timeout_at(next_verify, self.tracker.changed()).await;
                 }
-                tokio::select! {
-                    () = self.changed.notified() => {}
-                    () = tokio::time::sleep_until(next_verify) => {}
+                Err(error) => {
+                    readiness.failed(error);
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
-                tokio::time::sleep(BATCH_DELAY).await;
-                tokio::time::sleep_until(started + MIN_SYNC_INTERVAL).await;
-            };
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = wait => {}
             }
             if Instant::now() >= next_verify {
+                self.verify().await;
                 next_verify = Instant::now() + VERIFY_INTERVAL;
-                match self.applier.verify().await {
-                    Ok(true) => {}
-                    // UDP flows that started without the rules have no DNAT. Treating all Services as new clears their conntrack entries.
-                    Ok(false) => self.synced_ports.clear(),
-                    Err(error) => tracing::warn!(%error, "failed to verify iptables rules"),
+            }
+        }
+    }
+
+    /// Applies the changes so far, and returns whether rules were written. A family that fails does not hold up the other.
+    pub(crate) async fn sync(&mut self) -> Result<bool> {
+        let (changes, sources) = (self.tracker.take(), &self.sources);
+        if changes.nodes.contains(&self.node_name) {
+            self.health.set_node_eligible(sources.nodes.named(&self.node_name).is_some_and(|node| OwnNode::of(&node).is_eligible));
+        }
+        let outcomes = join_all(self.families.iter_mut().map(|family| family.sync(sources, &changes))).await;
+        outcomes.into_iter().try_fold(false, |any, wrote| Ok(wrote? || any))
+    }
+
+    /// Looks for rules that another program removed, which the next sync restores, and retries what has failed.
+    pub(crate) async fn verify(&mut self) {
+        join_all(self.families.iter_mut().map(FamilyProxy::verify)).await;
+    }
+}
+
+/// A token bucket, as the time at which it is full again.
+struct WriteLimiter(Instant);
+
+impl WriteLimiter {
+    fn delay_after_write(&mut self, now: Instant) -> Option<Duration> {
+        self.0 = self.0.max(now) + WRITE_INTERVAL;
+        (self.0 - now).checked_sub(WRITE_INTERVAL * (WRITE_BURST - 1)).filter(|delay| !delay.is_zero())
+    }
+}
+
+struct FamilyProxy {
+    family: IpFamily,
+    state: State,
+    applier: Applier,
+    listeners: Listeners,
+    health: Health,
+    metrics: Metrics,
+    trigger_times: Vec<Timestamp>,
+    /// Whether the next commit writes all rules.
+    needs_full_sync: bool,
+    /// Whether the flows of all UDP frontends must be checked.
+    needs_flow_check: bool,
+    has_failed_flow_check: bool,
+    has_set_sysctls: bool,
+}
+
+impl FamilyProxy {
+    fn new(config: FamilyConfig, health: &Health, metrics: &Metrics) -> Self {
+        Self {
+            family: config.family,
+            applier: Applier::new(config.family, base::OWNER),
+            listeners: Listeners::new(&config, health.clone()),
+            state: State::new(config),
+            health: health.clone(),
+            metrics: metrics.clone(),
+            trigger_times: Vec::new(),
+            needs_full_sync: true,
+            needs_flow_check: false,
+            has_failed_flow_check: false,
+            has_set_sysctls: false,
+        }
+    }
+
+    async fn sync(&mut self, sources: &Sources, changes: &Changes) -> Result<bool> {
+        let (family, started) = (self.family, Instant::now());
+        for (table, chain, rules) in self.state.update(sources, changes) {
+            match rules {
+                Some(rules) => self.applier.set_chain(table, &chain, rules),
+                None => self.applier.remove_chain(table, &chain),
+            }
+        }
+        self.trigger_times.extend(changes.trigger_times.iter().filter(|(of, _)| *of == family).map(|(_, time)| *time));
+        self.trigger_times.truncate(MAX_TRIGGER_TIMES);
+        let outcome = self.applier.commit().await;
+        let was_planned_full = std::mem::replace(&mut self.needs_full_sync, outcome.is_err());
+        // The applier follows a partial write that fails with a full one.
+        let was_full = was_planned_full || outcome.is_err() || self.applier.last_was_full();
+        if outcome.is_err() || was_full != was_planned_full {
+            self.metrics.restore_failed(family, !was_planned_full);
+        }
+        self.metrics.sync_ended(family, was_full, outcome.is_ok(), started.elapsed());
+        let wrote = outcome?;
+        self.record_success();
+        if !std::mem::replace(&mut self.has_set_sysctls, true) {
+            sysctl::apply(family).await;
+        }
+        self.listeners.update(self.state.take_listeners()).await;
+        // Flows that started while rules were missing have no DNAT.
+        let check_all = std::mem::take(&mut self.needs_flow_check) || was_full;
+        if check_all {
+            self.state.recheck_udp_frontends();
+        }
+        self.delete_stale_flows(wrote || check_all).await;
+        self.health.synced(family);
+        Ok(wrote)
+    }
+
+    fn record_success(&mut self) {
+        for time in self.trigger_times.drain(..) {
+            self.metrics.programmed(self.family, time);
+        }
+        for (table, name) in [(Table::Nat, "nat"), (Table::Filter, "filter")] {
+            self.metrics.set_rules(self.family, name, self.applier.rule_count(table), self.applier.last_written(table));
+        }
+        self.metrics.set_no_local_endpoints(self.family, self.state.no_local_endpoints);
+    }
+
+    /// A failure leaves some flows broken until they expire, which is no reason to take the node out of service.
+    async fn delete_stale_flows(&mut self, wrote_rules: bool) {
+        let (frontends, started) = (self.state.take_udp_frontends(wrote_rules), Instant::now());
+        if frontends.is_empty() {
+            return;
+        }
+        match conntrack::delete_stale_flows(self.family, frontends).await {
+            Ok(deleted) => self.metrics.flows_checked(self.family, deleted, started.elapsed()),
+            Err(error) => {
+                if !std::mem::replace(&mut self.has_failed_flow_check, true) {
+                    tracing::warn!(family = %self.family, %error, "failed to delete stale UDP flows; retrying");
                 }
             }
         }
     }
 
-    async fn sync(&mut self, stop: &CancellationToken) -> Result<()> {
-        let started = Instant::now();
-        let (services, slices, nodes) = (self.services.all(), self.slices.all(), self.nodes.all());
-        let own = &self.config.node_name;
-        let compile_config = CompileConfig {
-            node_name: own.clone(),
-            zone: routes::zone(&nodes, own),
-            cluster_cidr: self.config.cluster_cidr.clone(),
-            localhost_node_ports: true,
-            dns_address: self.config.dns_address,
-        };
-        let wanted = compile(&services, &slices, &compile_config);
-        let changed = self.applier.apply(&wanted).await?;
-        self.health.mark_synced(nodes.iter().any(|n| n.metadata.name.as_ref() == Some(own) && is_terminating(n)));
-        let ports = service_ports(&services, &slices, own);
-        // Also if the rules are unchanged: a terminating endpoint leaves the rules at once, but keeps its flows until it stops serving.
-        if tokio::time::timeout(CONNTRACK_TIMEOUT, conntrack::delete_entries(conntrack::stale_entries(&self.synced_ports, &ports)))
-            .await
-            .is_err()
-        {
-            tracing::warn!("timed out deleting stale UDP conntrack entries; the rest stay until they expire");
+    async fn verify(&mut self) {
+        match self.applier.verify().await {
+            Ok(is_intact) => self.needs_full_sync |= !is_intact,
+            Err(error) => tracing::warn!(family = %self.family, %error, "failed to verify the Service rules"),
         }
-        if changed {
-            tracing::debug!(services = services.len(), elapsed_ms = started.elapsed().as_millis(), "synced iptables rules");
-        }
-        self.checks.update(&ports, stop).await;
-        self.synced_ports = ports;
-        Ok(())
+        self.needs_flow_check |= std::mem::take(&mut self.has_failed_flow_check);
+        self.listeners.retry();
     }
 }
 
-fn is_terminating(node: &Node) -> bool {
-    let tainted = node.spec.iter().flat_map(|s| s.taints.iter().flatten()).any(|t| t.key == TO_BE_DELETED_TAINT);
-    tainted || node.metadata.deletion_timestamp.is_some()
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// Keeps the routes to the pods of all other nodes current.
-async fn sync_routes(config: &ProxyConfig, informers: &Informers, stop: &CancellationToken) {
-    let nodes: Informer<Node> = informers.of();
-    let changed = Arc::new(Notify::new());
-    let _nodes = notify_on_change(&nodes, &changed, None);
-    tokio::select! {
-        () = stop.cancelled() => return,
-        () = nodes.synced() => {}
-    }
-    let (mut applied, mut due, mut was_failing) = (None, Instant::now(), false);
-    loop {
-        let wanted = routes::wanted_routes(&nodes.all(), &config.node_name, &config.cluster_cidr);
-        // Node objects change with every heartbeat; routes rarely.
-        if applied.as_ref() != Some(&wanted) || Instant::now() >= due {
-            let outcome = routes::apply_routes(&wanted).await;
-            match (&outcome, std::mem::replace(&mut was_failing, outcome.is_err())) {
-                (Err(error), false) => tracing::warn!(%error, "failed to sync routes to other nodes' pods; retrying"),
-                (Err(error), true) => tracing::debug!(%error, "failed to sync routes to other nodes' pods; retrying"),
-                (Ok(()), true) => tracing::info!("routes to other nodes' pods are in sync again"),
-                (Ok(()), false) => {}
-            }
-            applied = outcome.is_ok().then_some(wanted);
-            due = Instant::now() + if applied.is_some() { VERIFY_INTERVAL } else { RETRY_DELAY };
-        }
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = changed.notified() => tokio::time::sleep(BATCH_DELAY).await,
-            () = tokio::time::sleep_until(due) => {}
-        }
+    #[test]
+    fn writes_are_delayed_only_in_a_long_burst() {
+        let start = Instant::now();
+        let mut limiter = WriteLimiter(start);
+        assert!((1..WRITE_BURST).all(|_| limiter.delay_after_write(start).is_none()));
+        assert_eq!(limiter.delay_after_write(start), Some(WRITE_INTERVAL));
+        assert_eq!(limiter.delay_after_write(start + WRITE_INTERVAL), Some(WRITE_INTERVAL));
+        assert_eq!(limiter.delay_after_write(start + WRITE_INTERVAL * 4), None);
     }
 }
