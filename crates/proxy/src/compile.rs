@@ -12,7 +12,7 @@ use tricorn_network::kernel::iptables::{comment, hashed_name};
 
 use crate::config::FamilyConfig;
 use crate::dispatch::{Path, Tree};
-use crate::endpoints::{Endpoint, Endpoints, for_cluster_policy, for_local_policy};
+use crate::endpoints::{Endpoint, Endpoints, NoLocalEndpoints, for_cluster_policy, for_local_policy};
 use crate::listeners::Listener;
 use crate::services::{Frontend, ServiceInfo, ServicePort, protocol_name};
 
@@ -22,13 +22,6 @@ pub(crate) struct Context<'a> {
     pub(crate) own_addresses: &'a BTreeSet<IpAddr>,
     /// The ports that programs on the host listen on.
     pub(crate) host_ports: &'a PortRanges,
-}
-
-/// Counts of ports with a `Local` traffic policy whose endpoints are all on other nodes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct NoLocalEndpoints {
-    pub(crate) internal: usize,
-    pub(crate) external: usize,
 }
 
 /// All that one Service needs on this node.

@@ -52,6 +52,13 @@ impl Endpoint {
     }
 }
 
+/// Counts of ports with a `Local` traffic policy whose endpoints are all on other nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct NoLocalEndpoints {
+    pub(crate) internal: usize,
+    pub(crate) external: usize,
+}
+
 struct Slice<'a> {
     ports: HashMap<(&'a str, Protocol), u16>,
     endpoints: Vec<Endpoint>,

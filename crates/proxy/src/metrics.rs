@@ -12,7 +12,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets, line
 use prometheus_client::registry::{Metric, Registry};
 use tricorn_meta::IpFamily;
 
-use crate::compile::NoLocalEndpoints;
+use crate::endpoints::NoLocalEndpoints;
 
 type Label = (&'static str, &'static str);
 type ByFamily<M> = Family<[Label; 1], M>;

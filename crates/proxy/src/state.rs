@@ -11,11 +11,11 @@ use tricorn_network::kernel::iptables::Table;
 
 use crate::base;
 use crate::claims::{Claims, Name};
-use crate::compile::{Compiled, Context, NoLocalEndpoints, compile};
+use crate::compile::{Compiled, Context, compile};
 use crate::config::FamilyConfig;
 use crate::conntrack::UdpFrontends;
 use crate::dispatch::{ChainUpdate, Dispatch};
-use crate::endpoints::Endpoints;
+use crate::endpoints::{Endpoints, NoLocalEndpoints};
 use crate::listeners::{Listener, Target};
 use crate::services::{Frontend, ServiceInfo, cluster_ip};
 use crate::sources::{Changes, OwnNode, Sources, addresses_of};

@@ -261,6 +261,46 @@ fn packets_find_their_service_through_the_buckets() {
 }
 
 #[test]
+fn the_rules_of_an_earlier_release_are_replaced_and_those_of_others_stay() {
+    on_both_backends(async |host| {
+        host.iptables(
+            "for chain in KUBE-SERVICES KUBE-SVC-OLD TRICORN-POSTROUTING KUBE-KUBELET-CANARY; do $iptables -w -t nat -N $chain; done
+             $iptables -w -t nat -A PREROUTING -m comment --comment 'kubernetes service portals' -j KUBE-SERVICES
+             $iptables -w -t nat -A KUBE-SERVICES -j KUBE-SVC-OLD
+             $iptables -w -N KUBE-PROXY-FIREWALL; $iptables -w -N KUBE-FW-OLD; $iptables -w -A KUBE-FW-OLD -p tcp -j DROP
+             $iptables -w -A FORWARD -j KUBE-PROXY-FIREWALL; $iptables -w -A KUBE-PROXY-FIREWALL -j KUBE-FW-OLD",
+        );
+        host.set_service(json!({}));
+        host.set_endpoints(["w1", ""]).await;
+        for family in &FAMILIES {
+            assert_eq!(servers(&host.network.outside, family.load_balancer, 80).await, "a");
+        }
+        let saved = host.iptables("$iptables-save");
+        assert_eq!(["-OLD", ":TRICORN-POSTROUTING", ":KUBE-KUBELET-CANARY"].map(|text| saved.matches(text).count()), [0, 2, 2]);
+        assert_eq!(host.iptables("$iptables -w -t nat -S PREROUTING").matches("-j KUBE-SERVICES").count(), 2);
+    });
+}
+
+#[test]
+fn a_change_after_a_flush_restores_all_rules_and_the_flows_that_started_without_them() {
+    on_both_backends(async |host| {
+        let (outside, v4) = (&host.network.outside, &FAMILIES[0]);
+        host.set_service(json!({}));
+        host.set_endpoints(["w1", ""]).await;
+        assert_eq!(servers(outside, v4.cluster_ip, 80).await, "a");
+        host.iptables("$iptables -w -t nat -F; $iptables -w -t nat -X");
+        let flow = Flow::new(outside, v4.cluster_ip, 80);
+        flow.send().await;
+        host.sources.services.apply(service("other", "10.43.0.6", json!({})));
+        host.sources.slices.informer().apply(slice("other", &["10.42.0.3@w2"]));
+        host.proxy.sync().await.unwrap();
+        assert_eq!(flow.server().await, "a");
+        let metrics = tricorn_metrics::encode(&host.registry).unwrap();
+        assert!(metrics.contains("partial_restore_failures_total{ip_family=\"IPv4\"} 1"), "{metrics}");
+    });
+}
+
+#[test]
 fn cleanup_removes_our_rules_and_not_those_of_kube_proxy() {
     on_both_backends(async |host| {
         let chains =
