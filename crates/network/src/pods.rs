@@ -45,7 +45,10 @@ pub const TUNNEL_PORT: u16 = 8472;
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// How often the kernel is checked for missing routes and rules.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(30);
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How often a failed sync is repeated before the failure is reported.
+const QUICK_RETRIES: usize = 3;
+const QUICK_RETRY_DELAY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How long a starting node may lack a pod CIDR before that counts as a failure. It registers first, and gets the CIDR afterwards.
 const POD_CIDR_GRACE: Duration = Duration::from_secs(10);
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -133,7 +136,7 @@ where
             syncer.verify().await;
         }
         let members: Vec<Member> = nodes.all().iter().map(|node| Member::of(node)).collect();
-        let outcome = syncer.sync(&members).await;
+        let outcome = sync_with_retries(&mut syncer, &members).await;
         let elapsed = started.elapsed();
         let is_waiting = !has_reported && started < grace_end && outcome.as_ref().is_ok_and(|synced| synced.cidr_problem.is_some());
         has_reported |= !is_waiting;
@@ -160,6 +163,18 @@ where
             tokio::time::sleep(elapsed.clamp(BATCH_DELAY, RETRY_DELAY)).await;
         }
     }
+}
+
+/// The kernel interrupts a listing of links when a pod comes or goes meanwhile, which must not make the node NotReady.
+async fn sync_with_retries(syncer: &mut Syncer, members: &[Member]) -> Result<Synced> {
+    for _ in 0..QUICK_RETRIES {
+        match syncer.sync(members).await {
+            Ok(synced) => return Ok(synced),
+            Err(error) => tracing::debug!(%error, "failed to sync the pod network; retrying at once"),
+        }
+        tokio::time::sleep(QUICK_RETRY_DELAY).await;
+    }
+    syncer.sync(members).await
 }
 
 /// After a failure the annotation is still out of date, so the next sync tries again.

@@ -2,7 +2,7 @@
 //! and a firewall that rejects all that it does not know.
 
 use std::io::Write;
-use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -26,8 +26,8 @@ const SUBNETS: [[&str; 2]; 2] = [["192.0.2.0/24", "2001:db8:a::/64"], ["198.51.1
 /// The routers' addresses on their subnets.
 pub(super) const ROUTERS: [[&str; 2]; 2] = [["192.0.2.1", "2001:db8:a::1"], ["198.51.100.1", "2001:db8:b::1"]];
 pub(super) const DNS: &str = "10.43.0.10";
-/// The only TCP port that the hosts' firewalls open.
-pub(super) const OPEN_PORT: u16 = 8080;
+/// The only TCP ports that the hosts' firewalls open: those that a listener gets if it asks for any.
+const OPEN_PORTS: &str = "32768:60999";
 pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 const CNI_DIR: &str = "/usr/lib/cni";
 
@@ -86,7 +86,7 @@ impl Lab {
              ip link set eth0 mtu {mtu} up; ip address add {DNS}/32 dev lo scope host
              for tables in iptables ip6tables; do
                printf '%s\\n' '*filter' '-A INPUT -i lo -j ACCEPT' '-A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT' \
-                 '-A INPUT -i eth0 -p 58 -j ACCEPT' '-A INPUT -p tcp --dport {OPEN_PORT} -j ACCEPT' '-A INPUT -j DROP' '-A FORWARD -j REJECT' \
+                 '-A INPUT -i eth0 -p 58 -j ACCEPT' '-A INPUT -p tcp --dport {OPEN_PORTS} -j ACCEPT' '-A INPUT -j DROP' '-A FORWARD -j REJECT' \
                  COMMIT | $tables-restore -w
              done
              ip6tables -w -t raw -A PREROUTING ! -p ipv6-icmp -m rpfilter --invert -j DROP\n"
@@ -165,8 +165,8 @@ impl Host {
 
 /// A TCP connection from `client` to `address` in `server`: the client's end and the server's.
 pub(super) fn connect(client: &Netns, server: &Netns, address: IpAddr) -> (TcpStream, TcpStream) {
-    let address = SocketAddr::new(address, OPEN_PORT);
-    let listener = server.enter(|| TcpListener::bind(address).unwrap());
+    let listener = server.enter(|| TcpListener::bind((address, 0)).unwrap());
+    let address = listener.local_addr().unwrap();
     let stream = client.enter(|| TcpStream::connect_timeout(&address, TIMEOUT)).unwrap_or_else(|error| panic!("{address}: {error}"));
     socket2::SockRef::from(&listener).set_read_timeout(Some(TIMEOUT)).unwrap();
     (stream, listener.accept().unwrap().0)

@@ -1,11 +1,11 @@
 //! Real packets between pods and hosts.
 
 use std::io::{Read, Write};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
 use socket2::{Domain, Socket, Type};
 
-use super::lab::{DNS, DUAL_STACK, IPV4, IPV6, Lab, OPEN_PORT, Pod, ROUTERS, TIMEOUT, connect, source, udp, words};
+use super::lab::{DNS, DUAL_STACK, IPV4, IPV6, Lab, Pod, ROUTERS, TIMEOUT, connect, source, udp, words};
 use crate::pods::{TUNNEL_PORT, tunnel};
 use crate::testing::Netns;
 
@@ -57,8 +57,8 @@ fn dual_stack_pods_reach_each_other_on_one_link_and_across_routers() {
         assert_eq!(source(&pods[0].netns, &far.netns, far.config.node_addresses[1 - family]), own, "to another node");
 
         // A process that binds the node's address would get its replies outside the tunnel.
-        let address = SocketAddr::new(pods[2].addresses[family], OPEN_PORT);
-        let _listener = pods[2].netns.enter(|| std::net::TcpListener::bind(address).unwrap());
+        let listener = pods[2].netns.enter(|| TcpListener::bind((pods[2].addresses[family], 0)).unwrap());
+        let address = listener.local_addr().unwrap();
         let socket = near.netns.enter(|| Socket::new(Domain::for_address(address), Type::STREAM, None).unwrap());
         socket.bind(&SocketAddr::new(own, 0).into()).unwrap();
         socket.connect_timeout(&address.into(), TIMEOUT).unwrap();

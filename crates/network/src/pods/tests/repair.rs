@@ -1,16 +1,18 @@
 //! Changes of Nodes, failures, repairs and cleanup, in the kernel.
 
+use std::io::{Read, Write};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use tricorn_client::Informer;
 
-use super::lab::{DUAL_STACK, Host, IPV4, IPV6, Lab, TIMEOUT, udp, words};
-use super::node;
+use super::lab::{DUAL_STACK, Host, IPV4, IPV6, Lab, TIMEOUT, connect, source, udp, words};
+use super::{list, node};
 use crate::Readiness;
 use crate::pods::nodes::{Member, ON_LINK_ANNOTATION};
 use crate::pods::sync::{Synced, Syncer};
-use crate::pods::{TUNNEL_PORT, cleanup, keep_in_sync};
+use crate::pods::{TUNNEL_PORT, cleanup, cni, keep_in_sync};
 
 const ROUTES: &str = "ip route show proto 184";
 /// All that the pod network installs.
@@ -109,6 +111,47 @@ fn a_restart_changes_nothing_a_flush_is_repaired_and_cleanup_leaves_only_the_hos
         assert_eq!((words(&host.netns, STATE), host.conflist()), (String::new(), None));
     }
     assert!(words(&host.netns, "iptables -w -S FORWARD").contains("-j REJECT"));
+}
+
+#[test]
+fn an_upgraded_node_adopts_its_old_rules_and_reaches_a_node_of_the_earlier_release() {
+    let Some(mut lab) = one_host(IPV4, "192.0.2.10/24") else { return };
+    lab.add_host(0, "192.0.2.11/24");
+    let pods = [0, 1].map(|number| {
+        let (host, other) = (&lab.hosts[number], 1 - number);
+        cni::write(&host.config, &Member::of(&host.node).pod_cidrs, 1500).unwrap();
+        host.netns.sh(&format!(
+            "ip route add 10.42.{other}.0/24 via 192.0.2.1{other} proto 184; iptables -w -F FORWARD; iptables -w -P FORWARD DROP
+             iptables -w -N TRICORN-FORWARD; iptables -w -A FORWARD -j TRICORN-FORWARD
+             iptables -w -A TRICORN-FORWARD -s {IPV4} -j ACCEPT; iptables -w -A TRICORN-FORWARD -d {IPV4} -j ACCEPT"
+        ));
+        host.add_pod()
+    });
+    let (mut client, mut server) = connect(&pods[0].netns, &pods[1].netns, pods[1].addresses[0]);
+
+    let old = lab.hosts[1].node.clone();
+    sync_with(&mut lab.hosts[0], &[old]).unwrap();
+    let (host, new_pod) = (&lab.hosts[0], lab.hosts[0].add_pod());
+    assert_eq!(new_pod.addresses, list::<IpAddr>("10.42.0.3"));
+    assert_eq!(words(&host.netns, ROUTES), "10.42.1.0/24 via 192.0.2.11 dev eth0");
+    assert_eq!(words(&host.netns, "iptables -w -S FORWARD | grep -c TRICORN-FORWARD"), "1");
+    assert_eq!(source(&pods[1].netns, &new_pod.netns, new_pod.addresses[0]), pods[1].addresses[0]);
+    client.write_all(&[7; 8000]).unwrap();
+    server.set_read_timeout(Some(TIMEOUT)).unwrap();
+    server.read_exact(&mut [0; 8000]).unwrap();
+}
+
+#[test]
+fn five_thousand_nodes_behind_the_tunnel_get_routes() {
+    let Some(mut lab) = one_host("10.0.0.0/8", "192.0.2.10/24") else { return };
+    let peer =
+        |n: u32| node(&format!("n{n}"), &format!("198.18.{}.{}", n / 250, n % 250 + 1), &format!("10.{}.{}.0/24", 100 + n / 250, n % 250));
+    let (host, peers) = (&mut lab.hosts[0], (0..5000).map(peer).collect::<Vec<_>>());
+    for count in [5000, 4999] {
+        sync_with(host, &peers[..count]).unwrap();
+        let counts = "ip route show proto 184 | wc -l; ip neighbour show nud permanent | wc -l; bridge fdb show | grep -c dst";
+        assert_eq!(words(&host.netns, counts), format!("{count} {count} {count}"));
+    }
 }
 
 #[test]
