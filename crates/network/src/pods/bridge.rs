@@ -9,7 +9,7 @@ use super::{sysctls, tunnel};
 use crate::kernel::netlink;
 use crate::{BRIDGE, Result};
 
-/// Creates the bridge before the plugin does, so that its settings hold for the first pod, and removes the addresses of an earlier pod CIDR.
+/// Creates the bridge before the plugin does, so that its settings hold for the first pod. Removes the addresses of an old pod CIDR.
 pub(super) async fn sync(handle: &Handle, host: &Host, own_cidrs: &[IpNet], cluster_ranges: &[IpNet]) -> Result<()> {
     let Some(first) = own_cidrs.first() else { return Ok(()) };
     if let Some(bridge) = host.link(BRIDGE) {

@@ -58,7 +58,7 @@ fn first_of_each_family<T>(items: impl Iterator<Item = T>, address: impl Fn(&T) 
     first
 }
 
-/// The pod CIDRs that are taken. A node can set its own, so one counts only if it is within the cluster's range and overlaps no earlier claim.
+/// The pod CIDRs that are taken. A node can set its own, so one counts only if it is in the cluster's range and overlaps no older one.
 pub(super) struct Claims<'a> {
     cluster_ranges: &'a [IpNet],
     /// Disjoint CIDRs and their nodes, by first address.

@@ -70,8 +70,8 @@ fn route_to(cidr: IpNet) -> RouteMessageBuilder<IpAddr> {
     if cidr.addr().is_ipv6() { route.priority(IPV6_METRIC) } else { route }
 }
 
-/// If a local link has an address in an IPv4 `cidr`, the CIDR was this node's before it was another's, and the route has replaced the link's
-/// own. The kernel does not restore that route, so it is put back here.
+/// If a local link has an address in an IPv4 `cidr`, the CIDR was this node's before it was another's, and the route has replaced the
+/// link's own. The kernel does not restore that route, so it is put back here.
 async fn delete(handle: &Handle, host: &Host, cidr: IpNet) -> Result<(), rtnetlink::Error> {
     handle.route().del(route_to(cidr).build()).execute().await?;
     let is_up = |index| host.link_at(index).is_some_and(|link| link.flags.contains(LinkFlags::Up));

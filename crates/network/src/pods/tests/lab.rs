@@ -86,8 +86,8 @@ impl Lab {
              ip link set eth0 mtu {mtu} up; ip address add {DNS}/32 dev lo scope host
              for tables in iptables ip6tables; do
                printf '%s\\n' '*filter' '-A INPUT -i lo -j ACCEPT' '-A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT' \
-                 '-A INPUT -i eth0 -p 58 -j ACCEPT' '-A INPUT -p tcp --dport {OPEN_PORTS} -j ACCEPT' '-A INPUT -j DROP' '-A FORWARD -j REJECT' \
-                 COMMIT | $tables-restore -w
+                 '-A INPUT -i eth0 -p 58 -j ACCEPT' '-A INPUT -p tcp --dport {OPEN_PORTS} -j ACCEPT' '-A INPUT -j DROP' \
+                 '-A FORWARD -j REJECT' COMMIT | $tables-restore -w
              done
              ip6tables -w -t raw -A PREROUTING ! -p ipv6-icmp -m rpfilter --invert -j DROP\n"
         );

@@ -181,7 +181,8 @@ fn only_nodes_send_to_the_tunnel() {
     let (node, receiver) = (far.config.node_addresses[0], udp(&pods[1].netns, target.into(), 9));
     // The guard must hold on a host without a firewall, and against a node port whose endpoint is the tunnel.
     far.netns.sh(&format!(
-        "iptables -w -I INPUT -j ACCEPT; iptables -w -t nat -A PREROUTING -p udp --dport 30000 -j DNAT --to-destination {node}:{TUNNEL_PORT}"
+        "iptables -w -I INPUT -j ACCEPT
+         iptables -w -t nat -A PREROUTING -p udp --dport 30000 -j DNAT --to-destination {node}:{TUNNEL_PORT}"
     ));
     let send = |netns: &Netns, to: IpAddr, port: u16, byte: u8| {
         let packet = vxlan_packet(node, Ipv4Addr::new(10, 42, 0, 77), target, byte);
