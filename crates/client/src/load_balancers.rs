@@ -22,6 +22,9 @@ pub const CLASS: &str = "tricorn.dev/load-balancer";
 pub const CONDITION: &str = "tricorn.dev/LoadBalancerAssigned";
 /// The annotation of a Node in which its agent reports the ports that the host listens on, as [`PortRanges`].
 pub const LISTENING_PORTS: &str = "tricorn.dev/listening-ports";
+/// The annotation of a Node that lists those of its ExternalIPs that are on the host's links, separated by commas. Packets for any other
+/// ExternalIP, such as one behind NAT, arrive with another destination.
+pub const LOCAL_EXTERNAL_IPS: &str = "tricorn.dev/local-external-ips";
 
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";

@@ -49,6 +49,8 @@ pub struct Config {
     pub terminated_pods_max: usize,
     /// Whether the `local-path` StorageClass and its provisioner run.
     pub local_storage: bool,
+    /// Whether Services of type LoadBalancer get addresses.
+    pub load_balancer: bool,
 }
 
 impl Default for Config {
@@ -63,6 +65,7 @@ impl Default for Config {
             node_monitor_period: Duration::from_secs(5),
             terminated_pods_max: 12_500,
             local_storage: true,
+            load_balancer: true,
         }
     }
 }

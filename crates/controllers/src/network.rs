@@ -1,9 +1,10 @@
-//! Controllers of Services: Endpoints, EndpointSlices and Service CIDRs.
+//! Controllers of Services: Endpoints, EndpointSlices, Service CIDRs and load balancers.
 
 mod backends;
 mod endpoint_slices;
 mod endpoints;
 mod hints;
+mod load_balancers;
 mod mirroring;
 mod service_cidrs;
 mod slices;
@@ -19,4 +20,5 @@ pub(crate) fn register(manager: &mut Manager) {
     manager.add("endpointslicemirroring-controller", mirroring::run);
     manager.add("endpoint-controller", endpoints::run);
     manager.add("service-cidrs-controller", service_cidrs::run);
+    manager.add("load-balancer-controller", load_balancers::run);
 }

@@ -92,6 +92,7 @@ async fn serve(
         cluster_ranges: membership.settings.pod_ranges()?,
         node_monitor_grace: config.node_monitor_grace,
         local_storage: !config.disabled.contains(&Addon::LocalStorage),
+        load_balancer: !config.disabled.contains(&Addon::LoadBalancer),
         ..tricorn_controllers::Config::default()
     });
     let stop_leader = CancellationToken::new();
