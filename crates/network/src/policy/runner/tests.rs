@@ -122,10 +122,7 @@ impl Sandbox {
 /// Whether a datagram that starts a new flow arrives.
 fn arrives(from: &Netns, source: Option<&str>, to: &Netns, destination: &str) -> bool {
     static NEXT_PORT: AtomicU16 = AtomicU16::new(10_000);
-    arrives_at(from, source, to, SocketAddr::new(address(destination), NEXT_PORT.fetch_add(1, Ordering::SeqCst)))
-}
-
-fn arrives_at(from: &Netns, source: Option<&str>, to: &Netns, mut destination: SocketAddr) -> bool {
+    let mut destination = SocketAddr::new(address(destination), NEXT_PORT.fetch_add(1, Ordering::SeqCst));
     let any = if destination.is_ipv4() { "0.0.0.0" } else { "::" };
     let receiver = to.enter(|| UdpSocket::bind((any, destination.port()))).unwrap();
     from.enter(|| {
@@ -138,6 +135,10 @@ fn arrives_at(from: &Netns, source: Option<&str>, to: &Netns, mut destination: S
         sender.set_broadcast(true).unwrap();
         sender.send_to(b"x", destination).unwrap();
     });
+    has_received(&receiver)
+}
+
+fn has_received(receiver: &UdpSocket) -> bool {
     // The sender's system call carries the packet all the way, so it is there by now unless the kernel has deferred the work.
     receiver.set_read_timeout(Some(Duration::from_millis(150))).unwrap();
     receiver.recv(&mut [0]).is_ok()
@@ -238,11 +239,12 @@ fn a_pod_does_not_inherit_the_connections_of_its_address() {
         let agent = Agent::start(DUAL_STACK, &lists(&[&only_friend]), &[&only_friend], &[]);
         agent.attach("web", &web).await.unwrap();
         agent.attach("friend", &client).await.unwrap();
-        let send = |from: &Sandbox, to: &Sandbox| arrives_at(&from.netns, None, &to.netns, (address(&to.addresses()[0]), 9).into());
-        assert!(send(&client, &web) && send(&web, &client));
+        let [server, socket] = [&web, &client].map(|end| end.netns.enter(|| UdpSocket::bind((address(&end.addresses()[0]), 9))).unwrap());
+        let send = |from: &UdpSocket, to: &UdpSocket| from.send_to(b"x", to.local_addr().unwrap()).is_ok() && has_received(to);
+        assert!(send(&socket, &server) && send(&server, &socket));
         agent.enforcer.detach("friend");
         agent.attach("stranger", &client).await.unwrap();
-        assert!(!send(&client, &web));
+        assert!(!send(&socket, &server));
     });
 }
 
