@@ -7,6 +7,7 @@ mod addresses;
 mod attach;
 mod bridge_port;
 mod compile;
+pub mod explain;
 #[cfg(test)]
 mod fixtures;
 mod index;

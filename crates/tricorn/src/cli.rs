@@ -53,6 +53,7 @@ enum Action {
     Certs(commands::certs::Args),
     Image(commands::image::Args),
     History(commands::history::Args),
+    Network(commands::network::Args),
     Bench(Box<commands::bench::Args>),
     Version(commands::version::Args),
     Completion(commands::completion::Args),
@@ -87,8 +88,8 @@ impl Action {
         }
     }
 
-    async fn run(self) -> anyhow::Result<()> {
-        match self {
+    async fn run(self) -> anyhow::Result<ExitCode> {
+        let outcome = match self {
             Self::Up(args) => Box::pin(args.run()).await,
             Self::Down(args) => args.run().await,
             Self::Status(args) => args.run().await,
@@ -105,10 +106,12 @@ impl Action {
             Self::Certs(args) => args.run().await,
             Self::Image(args) => args.run().await,
             Self::History(args) => args.run().await,
+            Self::Network(args) => return Box::pin(args.run()).await,
             Self::Bench(args) => Box::pin(args.run()).await,
             Self::Version(args) => args.run(),
             Self::Completion(args) => args.run(Cli::command()),
-        }
+        };
+        outcome.map(|()| ExitCode::SUCCESS)
     }
 }
 
@@ -148,14 +151,13 @@ pub fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return failed(&anyhow::Error::new(error).context("start the runtime"), EXIT_FAILURE),
     };
+    // `network explain` exits with 1 for a denied connection, so its errors need another code.
+    let error_code = if matches!(cli.action, Action::Network(_)) { EXIT_USAGE } else { EXIT_FAILURE };
     let outcome = runtime.block_on(cli.action.run());
     // Remaining tasks must close their databases before exit, or RocksDB's static destructors abort. The timeout covers a thread that is
     // stuck, in a DNS lookup for example.
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => failed(&error, EXIT_FAILURE),
-    }
+    outcome.unwrap_or_else(|error| failed(&error, error_code))
 }
 
 fn failed(error: &anyhow::Error, code: u8) -> ExitCode {

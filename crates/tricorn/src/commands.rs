@@ -10,6 +10,7 @@ pub mod host;
 pub mod image;
 pub mod kubeconfig;
 pub mod member;
+pub mod network;
 pub mod quota;
 pub mod server;
 pub mod snapshot;
