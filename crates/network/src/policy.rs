@@ -19,6 +19,8 @@ mod sets;
 mod spec;
 mod state;
 mod targets;
+#[cfg(test)]
+mod tests;
 mod watches;
 mod writer;
 
