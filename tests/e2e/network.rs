@@ -4,4 +4,5 @@ mod disabled;
 mod dual_stack;
 mod ipv6;
 mod load_balancers;
+mod policies;
 mod traffic;
