@@ -110,6 +110,10 @@ impl Network {
             tasks.spawn(load_balancer::run(settings, informers.clone(), client, node_client, shutdown.clone()));
         } else {
             tasks.spawn(clean_up(readiness.component("the removal of load balancer addresses"), load_balancer::cleanup()));
+            let (name, client, shutdown) = (name.clone(), membership.client("node")?, shutdown.clone());
+            tasks.spawn(
+                async move { shutdown.run_until_cancelled(load_balancer::withdraw_listening_ports(&name, client)).await.unwrap_or(()) },
+            );
         }
 
         tasks.spawn(metrics::serve(config.metrics_address, is_on(Addon::Proxy), registry, shutdown.clone()));
