@@ -8,7 +8,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
-use tricorn_client::{Change, Index, Key};
+use tricorn_client::{Change, Index, Key, Queue};
 use tricorn_meta::IpFamily;
 
 use crate::framework::{Builder, pods};
@@ -74,7 +74,11 @@ pub(super) fn inherited_labels(service: &Service) -> BTreeMap<String, String> {
 }
 
 /// Finds the backends of Services.
-pub(super) struct Backends(Index<Pod>);
+#[derive(Clone)]
+pub(super) struct Backends {
+    pods: Index<Pod>,
+    services: Index<Service>,
+}
 
 impl Backends {
     /// Indexes pods by label, and makes `builder` queue each Service whose backends change.
@@ -85,25 +89,28 @@ impl Backends {
             let first = selector(service).and_then(BTreeMap::first_key_value);
             Vec::from_iter(first.map(|(key, value)| format!("{}/{key}={value}", service.namespace().unwrap_or_default())))
         });
-        builder.on_change(pods.informer(), move |change, queue| {
-            if !affects_backends(change) {
-                return;
-            }
-            for pod in change.old().into_iter().chain([change.latest()]) {
-                let selects = |service: &Arc<Service>| {
-                    selector(service).into_iter().flatten().all(|(key, value)| pod.labels().get(key) == Some(value))
-                };
-                let candidates = pods::by_label(pod).into_iter().flat_map(|label| services.get(&label));
-                candidates.filter(selects).for_each(|service| queue.add(Key::of(service.as_ref())));
+        let this = Self { pods, services };
+        let own = this.clone();
+        builder.on_change(this.pods.informer(), move |change, queue| {
+            if affects_backends(change) {
+                change.old().into_iter().chain([change.latest()]).for_each(|pod| own.queue_services(pod, queue));
             }
         });
-        Self(pods)
+        this
+    }
+
+    /// Queues the Services that select `pod`.
+    pub(super) fn queue_services(&self, pod: &Pod, queue: &Queue<Key>) {
+        let selects =
+            |service: &Arc<Service>| selector(service).into_iter().flatten().all(|(key, value)| pod.labels().get(key) == Some(value));
+        let candidates = pods::by_label(pod).into_iter().flat_map(|label| self.services.get(&label));
+        candidates.filter(selects).for_each(|service| queue.add(Key::of(service.as_ref())));
     }
 
     /// The backends of a Service that have an address of `family`, ordered by pod name.
     pub(super) fn of(&self, service: &Service, family: IpFamily) -> Vec<Backend> {
         let namespace = service.namespace().unwrap_or_default();
-        selector(service).map_or_default(|selector| backends(service, family, pods::selected(&self.0, &namespace, selector)))
+        selector(service).map_or_default(|selector| backends(service, family, pods::selected(&self.pods, &namespace, selector)))
     }
 }
 

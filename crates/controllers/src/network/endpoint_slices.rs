@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions};
+use kube::ResourceExt;
 use parking_lot::Mutex;
 use tricorn_client::{Change, EventKind, Index, Informer, Key, Next, Queue, Recorder, RequestError};
 
@@ -28,6 +29,7 @@ struct Controller {
     /// The Services with automatic hints.
     automatic: Index<Service>,
     nodes: Informer<Node>,
+    pods_by_node: Index<Pod>,
     zones: Mutex<Zones>,
     /// What the last events said about each Service with automatic hints.
     reported: Mutex<HashMap<Key, HintResults>>,
@@ -44,6 +46,7 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
         services: builder.watches(),
         automatic: builder.index(|service: &Service| Vec::from_iter(hints::is_automatic(service).then(|| AUTOMATIC.to_owned()))),
         nodes: builder.reads(),
+        pods_by_node: builder.index(pods::by_node),
         zones: Mutex::default(),
         reported: Mutex::default(),
         backends: Backends::watch(&mut builder),
@@ -63,16 +66,15 @@ impl Controller {
             Change::Updated { old, new } => (Capacity::of(old), Capacity::of(new)),
             Change::Deleted(node) => (Capacity::of(node), Capacity::Ignored),
         };
-        let mut affected = Vec::new();
         if old != new {
             self.zones.lock().replace(old, new);
-            affected = self.automatic.get(AUTOMATIC);
+            self.automatic.get(AUTOMATIC).iter().for_each(|service| queue.add(Key::of(service.as_ref())));
         }
-        // Any Service may have an endpoint there, and nodes rarely change their zone.
-        if change.old().is_some_and(|old| hints::zone(old) != hints::zone(change.latest())) {
-            affected = self.services.all();
+        // A new node's pods may have reached the cache before it.
+        let node = change.latest();
+        if change.old().and_then(|old| hints::zone(old)) != hints::zone(node) {
+            self.pods_by_node.get(&node.name_any()).iter().for_each(|pod| self.backends.queue_services(pod, queue));
         }
-        affected.iter().for_each(|service| queue.add(Key::of(service.as_ref())));
     }
 
     async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {

@@ -199,6 +199,17 @@ async fn hints_follow_the_service_and_the_zones_of_nodes() {
 }
 
 #[tokio::test]
+async fn an_endpoint_gets_the_zone_of_a_node_that_is_seen_after_its_pod() {
+    let h = Harness::start(&CONTROLLERS).await;
+    add_pod(&h, "a", "10.42.0.2", 80, true).await;
+    h.create::<Service>(json!({"metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}})).await;
+    let zone = async || json!(slices(&h).await[0].endpoints)[0]["zone"].clone();
+    assert_eq!(zone().await, Value::Null);
+    h.create::<Node>(json!({"metadata": {"name": "w1", "labels": {"topology.kubernetes.io/zone": "a"}}})).await;
+    assert_eq!(zone().await, "a");
+}
+
+#[tokio::test]
 async fn a_service_cidr_stays_while_a_service_needs_it() {
     let h = Harness::start(&["service-cidrs-controller"]).await;
     let is_ready = |status| move |range: &ServiceCIDR| json!(range.status)["conditions"][0]["status"] == status;
