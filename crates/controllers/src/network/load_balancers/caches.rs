@@ -82,15 +82,17 @@ impl Caches {
 
     /// `unconfirmed` are Services as they were written, which the cache does not show yet.
     pub(super) fn cluster(&self, services: &[Arc<Service>], unconfirmed: &[Arc<Service>]) -> Cluster {
-        let nodes = self.nodes.all();
+        let (nodes, ranges) = (self.nodes.all(), self.ranges());
         let mut hosts: Vec<Host> = nodes.iter().filter_map(|node| Host::of(node)).collect();
         for host in &mut hosts {
+            // A node reports its own addresses, and every proxy would divert the traffic of a pod or Service that it named.
+            host.addresses.retain(|address| !ranges.iter().any(|range| range.contains(address)));
             for pod in self.pods.get(&host.name) {
                 let ports = host_ports(&pod).into_iter().flat_map(|(_, ports)| ports);
                 host.host_ports.extend(ports.map(|port| (port, Key::of(pod.as_ref()))));
             }
         }
-        let mut taken = Taken { ranges: self.ranges(), ..Taken::default() };
+        let mut taken = Taken { ranges, ..Taken::default() };
         taken.hosts.extend(nodes.iter().flat_map(|node| node_addresses(node)).map(|(_, address)| address));
         taken.hosts.extend(self.server_addresses());
         for service in services.iter().chain(unconfirmed) {

@@ -3,6 +3,7 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ConfigMap, Event, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::ServiceCIDR;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use serde_json::{Value, json};
@@ -81,6 +82,18 @@ async fn a_service_follows_the_nodes_and_waits_for_its_port() {
 
     h.patch::<Service>("web", json!({"spec": {"type": "NodePort"}})).await;
     h.wait_for::<Service>("web", |service| condition(service).is_none() && ingress(service).is_empty()).await;
+}
+
+#[tokio::test]
+async fn a_node_cannot_offer_the_address_of_a_pod_or_service() {
+    let h = Harness::start(&CONTROLLER).await;
+    h.create::<ServiceCIDR>(json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.61.0.0/24"]}})).await;
+    add_node(&h, 1, listening("")).await;
+    for (number, address) in [(2, "10.61.0.1"), (3, "10.42.0.5")] {
+        add_node(&h, number, json!({"annotations": {LISTENING_PORTS: "", LOCAL_EXTERNAL_IPS: address}})).await;
+    }
+    add_service(&h, "web", 443, json!({})).await;
+    assert_eq!(addresses(&h, "web").await, "192.0.2.1");
 }
 
 #[tokio::test]
