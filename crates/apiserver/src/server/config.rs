@@ -5,7 +5,7 @@ use crate::auth::{Authentication, Authorizers, TokenAuthenticator};
 use crate::filters::cors::AllowedOrigin;
 use crate::handlers::RuntimeConfig;
 use ipnet::IpNet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tricorn_admission::PluginSelection;
@@ -46,6 +46,8 @@ pub struct ApiServerConfig {
     pub advertise_address: IpAddr,
     /// The advertised port.
     pub advertise_port: u16,
+    /// Where OpenID discovery says that the service account keys are, if not at the advertised address and port.
+    pub jwks_address: Option<SocketAddr>,
     /// The Service ranges: one, or one of each family with the primary first.
     pub service_ranges: Vec<IpNet>,
     /// The cluster DNS address. A Service gets it only by naming it.
@@ -116,6 +118,7 @@ impl ApiServerConfig {
             name: advertise_address.to_string(),
             advertise_address,
             advertise_port,
+            jwks_address: None,
             service_ranges: vec![IpNet::new_assert([10, 43, 0, 0].into(), 16)],
             cluster_dns: None,
             reserve_cluster_dns: false,

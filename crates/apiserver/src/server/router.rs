@@ -105,7 +105,7 @@ fn path(server: &Server, context: &RequestContext) -> HandlerResult {
         }
         "/metrics/slis" => Ok(respond::text(StatusCode::OK, server.metrics.render_slis()?)),
         "/.well-known/openid-configuration" => {
-            let keys = format!("https://{}/openid/v1/jwks", address());
+            let keys = format!("https://{}/openid/v1/jwks", server.config.jwks_address.map_or_else(address, |other| other.to_string()));
             respond::json_document(context, &server.config.service_account_verifier.discovery(&keys))
         }
         "/openid/v1/jwks" => {
@@ -128,6 +128,14 @@ mod tests {
     use crate::testing::{TestApi, within};
     use http::Method;
     use http_body_util::BodyExt;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn openid_discovery_can_name_another_address_than_the_advertised_one() {
+        let api = TestApi::with(|config| config.jwks_address = "[fd00:43::1]:443".parse().ok()).await;
+        let (_, document) = api.get("/.well-known/openid-configuration", "application/json").await;
+        assert_eq!(document["jwks_uri"], "https://[fd00:43::1]:443/openid/v1/jwks");
+        api.stop().await;
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn unknown_paths_and_methods_get_upstreams_responses() {

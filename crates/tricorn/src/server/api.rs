@@ -1,6 +1,6 @@
 //! The settings of a server's Kubernetes API.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
@@ -17,6 +17,9 @@ use super::config::Config;
 use super::networks::api_service_address;
 use crate::process::host::default_route_address_of;
 use crate::process::open_files;
+
+/// The port of the Service `kubernetes`.
+const API_SERVICE_PORT: u16 = 443;
 
 /// The names for which the server's certificate must be valid.
 pub fn server_names(config: &Config, settings: &NetworkSettings) -> Result<ServerNames> {
@@ -60,6 +63,10 @@ pub fn api_config(
     });
     let mut api = config.api.apply_to(ApiServerConfig::new(address, config.api_port, keys.service_account.clone()));
     api.name.clone_from(&config.join.name);
+    if address != config.advertise_address {
+        // The certificate is not valid for this address, and pods may be unable to reach the advertised one.
+        api.jwks_address = Some(SocketAddr::new(api_service_address(&settings.service_cidr)?, API_SERVICE_PORT));
+    }
     // The remaining quarter is for the etcd API and for streams to kubelets.
     api.max_connections = open_files::connection_limit(api.max_connections, 12);
     api.service_ranges = settings.service_ranges()?;
