@@ -8,7 +8,7 @@ mod guard;
 mod links;
 mod listeners;
 mod services;
-mod socket;
+pub(crate) mod socket;
 #[cfg(test)]
 mod tests;
 

@@ -10,6 +10,7 @@ mod compile;
 pub mod explain;
 #[cfg(test)]
 mod fixtures;
+mod frames;
 mod index;
 mod metrics;
 mod pod;
@@ -81,5 +82,6 @@ pub async fn cleanup() -> Result<()> {
     for family in IpFamily::ALL {
         iptables::cleanup(family, &rules::OWNER).await?;
     }
+    frames::cleanup().await?;
     ipset::cleanup(sets::SET_PREFIX).await
 }

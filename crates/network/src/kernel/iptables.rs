@@ -4,6 +4,7 @@
 
 mod applier;
 mod backend;
+pub mod ebtables;
 mod jumps;
 mod listing;
 mod namespace;

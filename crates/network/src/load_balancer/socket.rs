@@ -64,7 +64,7 @@ impl LinkSocket {
     }
 }
 
-fn link_address(link_index: u32, ether_type: u16) -> SockAddr {
+pub(crate) fn link_address(link_index: u32, ether_type: u16) -> SockAddr {
     let mut storage = SockAddrStorage::zeroed();
     // SAFETY: the storage is large enough and aligned for any socket address, and all zeros is a valid `sockaddr_ll`.
     let address = unsafe { storage.view_as::<libc::sockaddr_ll>() };

@@ -21,13 +21,17 @@ pub async fn find(netns: &Path) -> Result<String> {
     let name = async {
         let index = tokio::time::timeout(TIMEOUT, peer_index(File::open(netns)?)).await??;
         let name = nix::net::if_::if_indextoname(index)?.to_string_lossy().into_owned();
-        // The name becomes part of a rule.
-        if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)) {
+        if !is_valid_name(&name) {
             return Err(io::Error::other(format!("{name:?} is not the name of a bridge port")));
         }
         Ok(name)
     };
     name.await.map_err(|source| Error::Io { operation: format!("find the bridge port of {POD_INTERFACE} in {}", netns.display()), source })
+}
+
+/// Whether the name of an interface can be part of a rule.
+pub fn is_valid_name(name: &str) -> bool {
+    !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
 }
 
 async fn peer_index(netns: File) -> io::Result<u32> {

@@ -1,15 +1,17 @@
 //! Writes steps to the kernel.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use tricorn_meta::IpFamily;
 
-use super::rules::OWNER;
+use super::frames::FrameFilter;
+use super::rules::{OWNER, SOURCE, parse_source_rule};
 use super::sets::{SET_PREFIX, SetChange};
 use super::state::Step;
 use crate::Result;
 use crate::kernel::ipset::Sets;
-use crate::kernel::iptables::{self, Applier, Ruleset};
+use crate::kernel::iptables::{self, Applier, Ruleset, Table};
 use crate::kernel::sysctl;
 
 /// A new writer adopts what is in the kernel, and expects steps that write everything.
@@ -17,11 +19,14 @@ pub struct Writer {
     sets: Sets,
     /// The families that have rules.
     families: BTreeMap<IpFamily, Applier>,
+    /// The bridge port of each local address, for the families whose sources are checked.
+    bindings: BTreeMap<IpFamily, Vec<(IpAddr, String)>>,
+    frames: FrameFilter,
 }
 
 impl Default for Writer {
     fn default() -> Self {
-        Self { sets: Sets::new(SET_PREFIX), families: BTreeMap::new() }
+        Self { sets: Sets::new(SET_PREFIX), families: BTreeMap::new(), bindings: BTreeMap::new(), frames: FrameFilter::default() }
     }
 }
 
@@ -36,6 +41,7 @@ impl Writer {
             }
         }
         if wrote_rules {
+            self.write_frame_filter().await?;
             self.sets.destroy_removed().await?;
         }
         Ok(())
@@ -54,9 +60,19 @@ impl Writer {
                 return Ok(false);
             }
         }
+        if !self.frames.verify().await? {
+            return Ok(false);
+        }
+        // Ports can come and go without a change to any pod.
+        self.write_frame_filter().await?;
         // The kernel releases the sets of replaced rules in the background, so some may have been in use at the last attempt.
         self.sets.destroy_removed().await?;
         self.sets.verify().await
+    }
+
+    async fn write_frame_filter(&mut self) -> Result<()> {
+        let bindings: Vec<_> = self.bindings.values().flatten().cloned().collect();
+        self.frames.write((!self.bindings.is_empty()).then_some(bindings.as_slice())).await
     }
 
     async fn write_sets(&mut self, changes: Vec<SetChange>) -> Result<()> {
@@ -75,6 +91,10 @@ impl Writer {
     }
 
     async fn write_rules(&mut self, family: IpFamily, rules: Ruleset) -> Result<()> {
+        match rules.get(Table::Raw, SOURCE).unwrap_or_default() {
+            [] => self.bindings.remove(&family),
+            sources => self.bindings.insert(family, sources.iter().map(String::as_str).filter_map(parse_source_rule).collect()),
+        };
         if family == IpFamily::V6 && sysctl::read("net/ipv6/conf/all/disable_ipv6").is_none() {
             // The kernel has no IPv6, so neither have the pods.
             return Ok(());

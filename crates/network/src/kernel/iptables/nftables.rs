@@ -32,10 +32,15 @@ pub(super) struct Chain {
 
 /// All chains of a family.
 pub(super) async fn chains(family: IpFamily) -> io::Result<Vec<Chain>> {
+    chains_of(family_number(family)).await
+}
+
+/// Like [`chains`], for any family of netfilter.
+pub(super) async fn chains_of(family: u8) -> io::Result<Vec<Chain>> {
     let list = move |socket: &mut Socket| {
         for _ in 0..MAX_DUMP_ATTEMPTS {
             let mut chains = Vec::new();
-            match socket.dump(&Request::new(SUBSYSTEM, GET_CHAIN, family_number(family)), |chain| chains.extend(parse_chain(chain))) {
+            match socket.dump(&Request::new(SUBSYSTEM, GET_CHAIN, family), |chain| chains.extend(parse_chain(chain))) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 result => return result.map(|()| chains),
             }

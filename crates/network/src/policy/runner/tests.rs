@@ -1,6 +1,8 @@
 //! The loop against the kernel: a node and its pods are network namespaces, and a mock answers lists.
 #![allow(clippy::unwrap_used)]
 
+mod frames;
+
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{SocketAddr, UdpSocket};
