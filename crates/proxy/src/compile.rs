@@ -97,7 +97,9 @@ impl PortCompiler<'_> {
 
     /// Adds a rule for `frontend` to a shared chain.
     fn dispatch(&mut self, tree: Tree, frontend: Frontend, remark: &str, target: &str) {
-        let rule = format!("{} {} -j {target}", comment(&format!("{} {remark}", self.name)), destination(frontend));
+        // The relay on loopback gets its packets without DNAT, and reaches the endpoints on other nodes.
+        let not_for_relay = if tree == Tree::RejectedNodePorts && target == "DROP" { "! -i lo " } else { "" };
+        let rule = format!("{} {not_for_relay}{} -j {target}", comment(&format!("{} {remark}", self.name)), destination(frontend));
         self.compiled.dispatch.entry(Path::of(tree, frontend)).or_default().push(rule);
     }
 

@@ -138,7 +138,7 @@ fn a_service_answers_pods_the_node_and_outside_at_all_its_addresses() {
 #[test]
 fn the_local_policy_keeps_the_source_address_and_has_a_health_check() {
     on_both_backends(async |host| {
-        let Network { pods, outside, .. } = host.network;
+        let Network { node, pods, outside } = host.network;
         let check = async |address| exchange(outside, address, 32000, "GET /any HTTP/1.0\r\n\r\n").await;
         host.set_service(json!({ "externalTrafficPolicy": "Local", "healthCheckNodePort": 32000 }));
         host.set_endpoints(["w1", "w2"]).await;
@@ -152,6 +152,8 @@ fn the_local_policy_keeps_the_source_address_and_has_a_health_check() {
         host.set_endpoints(["", "w2"]).await;
         for family in &FAMILIES {
             assert!(is_dropped(outside, family.node, 30080).await);
+            assert_eq!(servers(node, family.loopback, 30080).await, "b");
+            assert_eq!(Flow::new(node, family.loopback, 30080).server().await, "b");
             assert!(check(family.node).await.contains("503 Service Unavailable"));
         }
         host.set_service(json!({}));
