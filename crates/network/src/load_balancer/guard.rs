@@ -12,6 +12,7 @@ use tricorn_meta::IpFamily;
 
 use crate::Result;
 use crate::kernel::iptables::{self, Applier, Jump, Owner, Position, Table};
+use crate::pods::TUNNEL_PORT;
 
 /// Runs before DNAT, and drops what is not for a port of the Service.
 const PORTS_CHAIN: &str = "TRICORN-LB-PORTS";
@@ -85,7 +86,9 @@ pub(super) async fn cleanup(family: IpFamily) -> Result<()> {
 fn rules(family: IpFamily, addresses: &BTreeMap<IpAddr, BTreeSet<Port>>) -> (Vec<String>, Vec<String>) {
     // Neighbor discovery needs ICMPv6, and people expect a ping to work.
     let icmp = format!("-p {} -j RETURN", if family == IpFamily::V4 { "icmp" } else { "ipv6-icmp" });
-    let (mut before_dnat, mut input) = (vec![icmp.clone()], vec![icmp]);
+    // The tunnel's packets are not tracked, so each of them comes here, and not only the first of a connection.
+    let tunnel = format!("-p udp -m udp --dport {TUNNEL_PORT} -m conntrack --ctstate UNTRACKED -j RETURN");
+    let (mut before_dnat, mut input) = (vec![tunnel.clone(), icmp.clone()], vec![tunnel, icmp]);
     for (address, ports) in addresses {
         let address = IpNet::from(*address);
         for port in ports {
@@ -97,4 +100,31 @@ fn rules(family: IpFamily, addresses: &BTreeMap<IpAddr, BTreeSet<Port>>) -> (Vec
         input.push(format!("-d {address} -j REJECT"));
     }
     (before_dnat, input)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::net::UdpSocket;
+
+    use super::*;
+    use crate::testing::Netns;
+
+    #[test]
+    fn the_packets_of_the_tunnel_skip_the_rules_of_the_addresses() {
+        let Some(host) = Netns::new() else { return };
+        host.sh(&format!("iptables -w -t raw -A OUTPUT -p udp --dport {TUNNEL_PORT} -j CT --notrack"));
+        host.block_on(async {
+            let mut guard = Guard::new(IpFamily::V4);
+            guard.sync(&BTreeMap::from([("192.0.2.240".parse().unwrap(), BTreeSet::new())])).await.unwrap();
+            let socket = UdpSocket::bind(("127.0.0.1", TUNNEL_PORT)).unwrap();
+            socket.send_to(b"x", ("127.0.0.1", TUNNEL_PORT)).unwrap();
+            socket.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
+            socket.recv(&mut [0]).unwrap();
+            for (table, chain) in [(Table::Mangle, PORTS_CHAIN), (Table::Filter, INPUT_CHAIN)] {
+                let (rule, packets) = iptables::packet_counts(IpFamily::V4, table, chain).await.unwrap().remove(0);
+                assert!(rule.ends_with("-j RETURN") && packets == 1, "{chain}: {rule}: {packets}");
+            }
+        });
+    }
 }
