@@ -304,7 +304,7 @@ fn an_ipv6_address_is_served_as_soon_as_it_is_claimed() {
     };
     let test = move || match nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET) {
         Ok(()) => tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(claim_and_ask),
-        Err(error) => println!("skipped: cannot create a network namespace: {error}"),
+        Err(error) => eprintln!("skipped: cannot create a network namespace: {error}"),
     };
     std::thread::spawn(test).join().unwrap();
 }
