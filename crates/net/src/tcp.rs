@@ -81,7 +81,7 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         for address in [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()] {
             if std::net::UdpSocket::bind((address, 0)).is_err() {
-                println!("skipped: this machine has no address {address}");
+                eprintln!("skipped: this machine has no address {address}");
                 continue;
             }
             let client = TcpStream::connect((address, port)).await.unwrap();
