@@ -96,6 +96,8 @@ pub struct Row {
     pub ours: Cost,
     /// kube-proxy's cost.
     pub peer: Option<Cost>,
+    /// Whether kube-proxy was left out because it did not write its first rules in time.
+    pub peer_timed_out: bool,
 }
 
 /// The results of the benchmark.
@@ -118,7 +120,7 @@ impl ProxyResults {
         let figures = |cost: &Cost| [cost.p50_ms, cost.max_ms, Some(cost.cpu_ms), Some(cost.own_cpu_ms)];
         let format = |figure: Option<f64>| figure.map_or("-".to_owned(), |figure| format!("{figure:.2}"));
         for (what, unit, rows) in [("endpoint", "Services", &self.endpoints), ("pod", "policies", &self.pods)] {
-            for Row { objects, ours, peer } in rows {
+            for Row { objects, ours, peer, .. } in rows {
                 line(&format!("{what}, {objects} {unit}"), "ours", figures(ours).map(format), &ours.changes.to_string());
                 let Some(peer) = peer else { continue };
                 line("", "kube-proxy", figures(peer).map(format), &peer.changes.to_string());
@@ -127,7 +129,10 @@ impl ProxyResults {
             }
         }
         text.push_str("cpu includes the programs that a side runs, and own cpu does not; ratio = ours / kube-proxy\n");
-        if self.endpoints.iter().all(|row| row.peer.is_none()) {
+        for row in self.endpoints.iter().filter(|row| row.peer_timed_out) {
+            let _ = writeln!(text, "kube-proxy did not write the rules of {} Services within {} s", row.objects, READY_TIMEOUT.as_secs());
+        }
+        if self.endpoints.iter().all(|row| row.peer.is_none() && !row.peer_timed_out) {
             text.push_str("kube-proxy was not measured: pass its path as --kube-proxy\n");
         }
         text
@@ -218,8 +223,10 @@ mod tests {
             Total { changes: 2, latencies: vec![slow, fast], own_cpu, children_cpu }.cost()
         };
         assert_eq!(cost(1), Cost { changes: 2, p50_ms: Some(10.0), max_ms: Some(30.0), cpu_ms: 10.0, own_cpu_ms: 2.0 });
-        let results = ProxyResults { endpoints: vec![Row { objects: 10, ours: cost(1), peer: Some(cost(4)) }], pods: Vec::new() };
+        let row = |objects, peer: Option<Cost>| Row { objects, ours: cost(1), peer_timed_out: peer.is_none(), peer };
+        let results = ProxyResults { endpoints: vec![row(10, Some(cost(4))), row(10_000, None)], pods: Vec::new() };
         let text = results.to_text();
+        assert!(text.ends_with("kube-proxy did not write the rules of 10000 Services within 300 s\n"), "{text}");
         assert!(text.lines().any(|line| line.split_whitespace().eq(["ratio", "0.25", "0.25", "0.25", "0.25"])), "{text}");
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{Api, Patch, PatchParams};
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
@@ -26,7 +26,7 @@ use crate::services;
 const KUBE_PROXY_FLAGS: [&str; 4] =
     ["--proxy-mode=iptables", "--iptables-min-sync-period=0s", "--conntrack-max-per-core=0", "--oom-score-adj=0"];
 
-/// A running kube-proxy, which is killed when this is dropped.
+/// A running kube-proxy, which is killed with its iptables-restore when this is dropped.
 pub(super) struct KubeProxy {
     process: Child,
     log: PathBuf,
@@ -38,7 +38,7 @@ impl KubeProxy {
         let output = File::create(&log).with_context(|| format!("create {}", log.display()))?;
         let mut command = cluster.outside.command(&std::path::absolute(program)?);
         command.args(KUBE_PROXY_FLAGS).args(["--hostname-override", OUTSIDE_NODE, "--kubeconfig"]).arg(&cluster.kubeconfig);
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(output);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(output).process_group(0);
         Ok(Self { process: command.spawn().with_context(|| format!("start {}", program.display()))?, log })
     }
 
@@ -47,6 +47,14 @@ impl KubeProxy {
         let _ = self.process.wait().await;
         let log = std::fs::read_to_string(&self.log).unwrap_or_default();
         anyhow!("kube-proxy exited; its log ends with: {}", log.lines().last().unwrap_or_default())
+    }
+}
+
+impl Drop for KubeProxy {
+    fn drop(&mut self) {
+        if let Some(pid) = self.process.id() {
+            let _ = killpg(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
+        }
     }
 }
 
@@ -131,8 +139,24 @@ impl ChangingService {
 }
 
 /// Creates the last of `count` Services, and changes it. The two sides take turns, and each is stopped during the other's turn.
-pub(super) async fn measure(client: &kube::Client, cluster: &Cluster, peer: Option<KubeProxy>, count: usize, rounds: usize) -> Result<Row> {
+pub(super) async fn measure(
+    client: &kube::Client,
+    cluster: &Cluster,
+    mut peer: Option<KubeProxy>,
+    count: usize,
+    rounds: usize,
+) -> Result<Row> {
     let mut service = ChangingService::create(client, count - 1, &cluster.backend).await?;
+    service.reached_from(&cluster.worker).await.context("wait for the agent's rules")?;
+    // With thousands of Services, kube-proxy's first write to the nft back end can take many minutes.
+    let peer_timed_out = match &mut peer {
+        Some(peer) => tokio::select! {
+            reached = service.reached_from(&cluster.outside) => reached.is_err(),
+            error = peer.exited() => return Err(error),
+        },
+        None => false,
+    };
+    peer.take_if(|_| peer_timed_out);
     let mut sides = vec![(cluster.agent_pid, &cluster.worker)];
     sides.extend(peer.as_ref().and_then(|peer| peer.process.id()).map(|pid| (pid, &cluster.outside)));
     let take_turns = async {
@@ -151,7 +175,7 @@ pub(super) async fn measure(client: &kube::Client, cluster: &Cluster, peer: Opti
             }
         }
         let [ours, peer] = totals.map(Total::cost);
-        Ok(Row { objects: count, ours, peer: (sides.len() > 1).then_some(peer) })
+        Ok(Row { objects: count, ours, peer: (sides.len() > 1).then_some(peer), peer_timed_out })
     };
     let Some(mut peer) = peer else { return take_turns.await };
     tokio::select! {

@@ -60,7 +60,7 @@ pub(super) async fn measure(
         if remote.exists {
             remote.come_or_go(&app).await?;
         }
-        rows.push(Row { objects: count, ours: total.cost(), peer: None });
+        rows.push(Row { objects: count, ours: total.cost(), peer: None, peer_timed_out: false });
     }
     pods.delete(SERVER, &DeleteParams::default()).await.context("delete the server pod")?;
     policies.delete_collection(&DeleteParams::default(), &ListParams::default()).await.context("delete the NetworkPolicies")?;
