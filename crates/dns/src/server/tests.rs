@@ -271,7 +271,7 @@ fn any_packet_is_dropped_or_gets_a_valid_reply() {
 
 /// Runs on a thread of its own, since that stays in the new network namespace.
 #[test]
-fn an_ipv6_address_is_served_as_soon_as_it_is_claimed() {
+fn a_claimed_ipv6_address_is_served_and_is_no_source_address() {
     let ip = |arguments: &str| {
         let output = std::process::Command::new("ip").args(arguments.split(' ')).output().unwrap();
         assert!(output.status.success(), "ip {arguments}");
@@ -292,6 +292,13 @@ fn an_ipv6_address_is_served_as_soon_as_it_is_claimed() {
         for _ in 0..2 {
             crate::address::add_address(address.ip()).await.unwrap();
         }
+        // The kernel adds an IPv6 address's local route from a work queue, even without duplicate address detection.
+        let routed = async {
+            while !ip("-6 route show table local").contains("fd00:43::a") {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::time::timeout(DEADLINE, routed).await.unwrap();
         let client = UdpSocket::bind((address.ip(), 0)).await.unwrap();
         client.send_to(&query("dual.ns.svc", AAAA).to_vec().unwrap(), address).await.unwrap();
         assert_eq!(summary(&receive(&client).await), "NoError fd00::2");
