@@ -126,7 +126,7 @@ pub fn condition(service: &Service) -> Option<&Condition> {
     service.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == CONDITION)
 }
 
-/// The Service's `status.loadBalancer.ingress`, whoever wrote it.
+/// The Service's `status.loadBalancer.ingress`, also if another controller wrote it.
 pub fn ingress(service: &Service) -> &[LoadBalancerIngress] {
     service.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_deref()).unwrap_or_default()
 }

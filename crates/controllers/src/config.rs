@@ -19,7 +19,7 @@ pub struct Reserved {
     pub hosts: Vec<String>,
 }
 
-/// The prefix lengths that one of [`Config::cluster_ranges`] can have. The longest is that of a node's pod CIDR, and the shortest has room for
+/// The prefix lengths that one of [`Config::cluster_ranges`] can have. The longest is that of a node's pod CIDR, and the shortest is enough for
 /// 65,536 nodes.
 pub fn pod_range_prefixes(family: IpFamily) -> RangeInclusive<u8> {
     match family {

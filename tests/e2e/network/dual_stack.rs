@@ -95,7 +95,7 @@ async fn only_peers_behind_the_router_are_tunnelled(cluster: &TestCluster, pods:
 /// Without ICMP, a sender never learns that its packets are too large.
 async fn a_large_transfer_crosses_the_tunnel(cluster: &TestCluster, sender: &[IpAddr]) {
     let mtu: u32 = in_pod(cluster, "web-w2", "cat /sys/class/net/eth0/mtu").await.ok().trim().parse().unwrap();
-    assert!((1280..=1350).contains(&mtu), "an MTU of {mtu} leaves no room for the VXLAN header, or none for IPv6");
+    assert!((1280..=1350).contains(&mtu), "an MTU of {mtu} is too large for VXLAN or too small for IPv6");
     let checksum = in_pod(cluster, "web-w2", "head -c 50000000 /dev/urandom > /www/large && sha256sum < /www/large").await.ok();
     for address in sender {
         let get = format!("printf 'GET /large HTTP/1.0\\r\\n\\r\\n' | timeout 100 nc {address} {PORT} > /tmp/response");

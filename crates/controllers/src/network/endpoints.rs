@@ -54,7 +54,7 @@ impl Controller {
         if selector(&service).is_none() || service.metadata.deletion_timestamp.is_some() {
             return Ok(Next::Done);
         }
-        // Endpoints have room for one family only.
+        // An Endpoints object lists only one IP family.
         let backends = families(&service).first().map_or_default(|primary| self.backends.of(&service, *primary));
         let trigger = self.trigger_times.observe(&service, backends.iter().map(|backend| backend.pod.as_ref()));
         let mut desired = desired(current.as_deref().cloned().unwrap_or_default(), &service, backends);

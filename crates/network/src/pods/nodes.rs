@@ -76,7 +76,7 @@ impl<'a> Claims<'a> {
             return Err(format!("its pod CIDR {cidr} is outside the cluster's pod range"));
         }
         if cidr.prefix_len() + 2 > cidr.max_prefix_len() {
-            return Err(format!("its pod CIDR {cidr} has no room for a gateway and a pod"));
+            return Err(format!("its pod CIDR {cidr} is too small for a gateway and a pod"));
         }
         // Of disjoint ranges, only the last one that starts before the end of `cidr` can reach into it.
         if let Some((_, (other, owner))) = self.taken.range(..=cidr.broadcast()).next_back()

@@ -113,7 +113,7 @@ fn choose_path(family: IpFamily, peer: &Member, addresses: &[IpAddr], uplinks: &
     ends(IpFamily::V4).or_else(|| ends(IpFamily::V6)).map(|(_, address)| Path::Tunnel(address))
 }
 
-/// The MTU of pods and tunnels. It leaves room for VXLAN also while no peer needs it, since a running pod's MTU cannot change.
+/// The MTU of pods and tunnels. The VXLAN overhead is subtracted even without a tunnel, since a running pod's MTU cannot change.
 pub(super) fn pod_mtu(configured: Option<u32>, uplinks: &[Uplink], cluster_ranges: &[IpNet]) -> Result<u32, String> {
     let minimum = if cluster_ranges.iter().any(|range| range.addr().is_ipv6()) { MIN_IPV6_MTU_BYTES } else { MIN_IPV4_MTU_BYTES };
     // The outer IP header, then UDP (8), VXLAN (8) and the inner Ethernet header (14).

@@ -112,7 +112,7 @@ fn parse_range(entry: &str) -> Option<(IpAddr, IpAddr)> {
 /// A CIDR is usually a part of a larger subnet. Its ends are left out only if they look like that subnet's network or broadcast address.
 fn parse_cidr(entry: &str) -> Result<(IpAddr, IpAddr), &'static str> {
     let cidr: IpNet = entry.parse().map_err(|_| MALFORMED)?;
-    // Whoever writes 192.168.1.240/24 is unlikely to offer the whole subnet.
+    // An entry such as 192.168.1.240/24 is unlikely to mean the whole subnet.
     if cidr != cidr.trunc() {
         return Err("does not start at the first address of its prefix; write a range instead");
     }

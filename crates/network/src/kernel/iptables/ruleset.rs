@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use data_encoding::BASE32;
 use sha2::{Digest, Sha256};
 
 const MAX_COMMENT_BYTES: usize = 255;
@@ -100,10 +101,8 @@ pub fn comment(text: &str) -> String {
 
 /// `prefix` and sixteen base32 characters of the SHA-256 of `text`, as in kube-proxy. A chain's name has at most 28 characters.
 pub fn hashed_name(prefix: &str, text: &str) -> String {
-    const ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
-    // Sixteen characters of five bits are the first ten bytes.
-    let bits = Sha256::digest(text.as_bytes()).iter().take(10).fold(0_u128, |bits, byte| (bits << 8) | u128::from(*byte));
-    prefix.chars().chain((0..16).rev().map(|index| char::from(ALPHABET[((bits >> (index * 5)) & 31) as usize]))).collect()
+    // Ten bytes make sixteen characters.
+    format!("{prefix}{}", BASE32.encode(&Sha256::digest(text.as_bytes())[..10]))
 }
 
 /// The words of a rule. Text in quotes is one word, and keeps its quotes.

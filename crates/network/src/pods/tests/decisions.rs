@@ -117,7 +117,7 @@ fn a_heartbeat_does_not_start_a_sync() {
 }
 
 #[test]
-fn the_mtu_leaves_room_for_the_tunnel() {
+fn the_mtu_is_reduced_by_the_tunnel_overhead() {
     let mtu = |configured, addresses, link, ranges| pod_mtu(configured, &uplinks(addresses, link), &list(ranges));
     assert_eq!(mtu(None, "192.0.2.1/24", 1500, RANGES), Ok(1450));
     assert_eq!(mtu(None, "192.0.2.1/24 2001:db8::1/64", 1400, RANGES), Ok(1330));
