@@ -142,3 +142,28 @@ pub fn quota(milli_cpu: i64) -> i64 {
     // The kernel's minimum and maximum.
     if milli_cpu <= 0 { 0 } else { milli_cpu.saturating_mul(CPU_PERIOD_MICROSECONDS / 1000).clamp(1000, (1 << 44) - 1) }
 }
+
+/// Who creates cgroups.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Driver {
+    /// The kubelet and runc write to the cgroup file system.
+    #[default]
+    Cgroupfs,
+    /// They ask systemd for slices and scopes.
+    Systemd,
+}
+
+impl Driver {
+    /// The driver for the agent's own containerd.
+    pub fn choose(config: &crate::KubeletConfig) -> Result<Self> {
+        Ok(config.resources.cgroup_driver.unwrap_or_default()) // SKELETON
+    }
+}
+
+impl std::str::FromStr for Driver {
+    type Err = String;
+
+    fn from_str(_text: &str) -> Result<Self, String> {
+        Err("SKELETON".into())
+    }
+}

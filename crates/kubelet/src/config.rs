@@ -3,11 +3,15 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Taint;
 use tricorn_meta::IpFamily;
 
 use crate::ResolvConf;
+use crate::eviction::EvictionConfig;
+use crate::images::gc::ImageGcConfig;
+use crate::resources::ResourceConfig;
 
 /// The settings of a kubelet.
 #[derive(Debug, Clone)]
@@ -71,8 +75,32 @@ pub struct KubeletConfig {
     /// The parent cgroup of all pods, relative to the hierarchy's root. Each kubelet needs its own: kubelets that shared one would clean
     /// up each other's pods.
     pub cgroup_parent: String,
-    /// Whether the kubelet stops its pods when it shuts down. This is for test hosts: a worker's pods survive its restart.
-    pub stop_pods_on_shutdown: bool,
+    /// The socket of a CRI runtime to use instead of the agent's own containerd.
+    pub runtime_endpoint: Option<PathBuf>,
+    /// The directory for state that must not outlive a boot: containerd's, and the checkpoints. It is in memory.
+    pub run_dir: PathBuf,
+    /// The directory that CSI drivers and device plugins share with the kubelet. Their manifests expect `/var/lib/kubelet`.
+    pub kubelet_dir: PathBuf,
+    /// The directory of static pod manifests. It need not exist.
+    pub static_pods_dir: PathBuf,
+    /// The directory of links to the containers' logs, for log collectors. Upstream uses `/var/log/containers`.
+    pub container_logs_dir: PathBuf,
+    /// The directory that `/logs/` serves.
+    pub node_logs_dir: PathBuf,
+    /// The size at which a container's log is rotated.
+    pub container_log_max_bytes: u64,
+    /// The most log files of one container.
+    pub container_log_max_files: usize,
+    /// Reservations and cgroups.
+    pub resources: ResourceConfig,
+    /// Eviction thresholds.
+    pub eviction: EvictionConfig,
+    /// When unused images are removed.
+    pub image_gc: ImageGcConfig,
+    /// How long the host's shutdown is delayed for pods to stop. Zero turns this off.
+    pub shutdown_grace_period: Duration,
+    /// The last part of that time, which is kept for critical pods.
+    pub shutdown_grace_period_critical_pods: Duration,
 }
 
 impl KubeletConfig {
@@ -108,7 +136,19 @@ impl KubeletConfig {
             max_pods: 110,
             version: format!("v1.36.2+tricorn{}", env!("CARGO_PKG_VERSION")),
             cgroup_parent: format!("/tricorn/{node_name}"),
-            stop_pods_on_shutdown: false,
+            runtime_endpoint: None,
+            run_dir: root_dir.join("run"),
+            kubelet_dir: root_dir.join("kubelet"),
+            static_pods_dir: root_dir.join("manifests"),
+            container_logs_dir: root_dir.join("container-logs"),
+            node_logs_dir: root_dir.join("logs"),
+            container_log_max_bytes: 10 << 20,
+            container_log_max_files: 5,
+            resources: ResourceConfig::default(),
+            eviction: EvictionConfig::default(),
+            image_gc: ImageGcConfig::default(),
+            shutdown_grace_period: Duration::from_secs(30),
+            shutdown_grace_period_critical_pods: Duration::from_secs(10),
         }
     }
 
@@ -130,6 +170,16 @@ impl KubeletConfig {
     /// containerd's socket.
     pub fn containerd_socket(&self) -> PathBuf {
         self.root_dir.join("containerd/c.sock")
+    }
+
+    /// The CRI socket.
+    pub fn runtime_socket(&self) -> PathBuf {
+        self.runtime_endpoint.clone().unwrap_or_else(|| self.containerd_socket())
+    }
+
+    /// What a restarted kubelet needs while no server answers. Only root can read it.
+    pub fn checkpoints_dir(&self) -> PathBuf {
+        self.run_dir.join("checkpoints")
     }
 
     /// containerd's registry `config_path`, which is generated from `registries.yaml`.

@@ -1,18 +1,29 @@
 //! The state that all parts of a running kubelet share.
 
+use std::sync::Arc;
+
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::{Pod, Service};
-use kube::runtime::reflector::Store;
-use tokio::sync::watch;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use tokio::sync::{Notify, watch};
 use tricorn_client::Recorder;
 
 use crate::config::KubeletConfig;
 use crate::cri::Cri;
+use crate::error::Result;
+use crate::eviction::EvictionManager;
+use crate::images::gc::ImageGc;
 use crate::images::pull::ImagePuller;
 use crate::network::NodeNetwork;
 use crate::object_cache::ObjectCache;
 use crate::pod::admission::NodeFeatures;
 use crate::pod::env::DownwardValues;
+use crate::pod::user_namespace::UserNamespaces;
+use crate::pod_manager::Pods;
+use crate::resources::ResourceManager;
+use crate::runtime::RuntimeInfo;
+use crate::shutdown::ShutdownManager;
+use crate::sources::Sources;
+use crate::stats::Stats;
 use crate::volumes::VolumeManager;
 
 /// The capacity of the machine.
@@ -49,7 +60,7 @@ pub struct Context {
     /// The runtime.
     pub cri: Cri,
     /// Pulls images.
-    pub(crate) images: std::sync::Arc<ImagePuller>,
+    pub(crate) images: Arc<ImagePuller>,
     /// What the node can enforce.
     pub features: NodeFeatures,
     /// The API client.
@@ -60,19 +71,74 @@ pub struct Context {
     pub objects: ObjectCache,
     /// The pods' volumes.
     pub volumes: VolumeManager,
-    /// All Services, for environment variables.
-    pub services: Store<Service>,
-    /// Whether `services` has synced. The store's own `wait_until_ready` would wake only one waiter.
-    pub services_synced: watch::Receiver<bool>,
+    /// What the runtime is and can do.
+    pub runtime: RuntimeInfo,
+    /// The pod workers.
+    pub pods: Pods,
+    /// Services, mirror pods and checkpoints.
+    pub sources: Sources,
+    /// What the pods hold, and their cgroups.
+    pub resources: ResourceManager,
+    /// The pods' ranges of host IDs.
+    pub user_namespaces: UserNamespaces,
+    /// What the node and its pods use.
+    pub stats: Stats,
+    /// The node's pressure conditions.
+    pub eviction: EvictionManager,
+    /// When each image was last used.
+    pub image_gc: ImageGc,
+    /// Whether the host is shutting down.
+    pub shutdown: ShutdownManager,
+    /// The Node as last seen in the API.
+    pub node: watch::Sender<Option<Arc<Node>>>,
+    /// Asks for the Node's status to be written now, because something that it reports has changed.
+    pub node_status_changed: Notify,
     /// The Node's primary pod CIDR, once it is known, if pods get their addresses from it.
     pub pod_cidr: watch::Sender<Option<IpNet>>,
     /// The node's network.
-    pub network: std::sync::Arc<dyn NodeNetwork>,
+    pub network: Arc<dyn NodeNetwork>,
     /// The machine's capacity.
     pub machine: Machine,
 }
 
 impl Context {
+    /// Creates the managers, with the state that an earlier kubelet has left.
+    pub(crate) fn new(
+        config: KubeletConfig,
+        cri: Cri,
+        runtime: RuntimeInfo,
+        images: Arc<ImagePuller>,
+        client: kube::Client,
+        recorder: Recorder,
+        network: Arc<dyn NodeNetwork>,
+    ) -> Result<Self> {
+        let machine = Machine::detect(&config);
+        Ok(Self {
+            objects: ObjectCache::new(&config, client.clone()),
+            volumes: VolumeManager::new(&config, client.clone())?,
+            features: NodeFeatures::detect(&config, &runtime),
+            sources: Sources::new(&config)?,
+            resources: ResourceManager::new(&config, machine, runtime.cgroup_driver)?,
+            user_namespaces: UserNamespaces::new(&config)?,
+            pods: Pods::default(),
+            stats: Stats::default(),
+            eviction: EvictionManager::default(),
+            image_gc: ImageGc::default(),
+            shutdown: ShutdownManager::default(),
+            node: watch::Sender::default(),
+            node_status_changed: Notify::new(),
+            pod_cidr: watch::Sender::default(),
+            config,
+            cri,
+            runtime,
+            images,
+            client,
+            recorder,
+            network,
+            machine,
+        })
+    }
+
     /// The values that the downward API needs for a pod.
     pub fn downward_values(&self, pod_ips: &[String], pod: &Pod) -> DownwardValues {
         let host_ips = self.config.node_ips();

@@ -4,6 +4,7 @@ mod access;
 pub mod archive;
 pub(crate) mod credentials;
 pub(crate) mod durable;
+pub mod gc;
 mod hosts;
 mod inventory;
 pub mod pause;

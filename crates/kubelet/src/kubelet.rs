@@ -1,40 +1,38 @@
 //! Starts the kubelet's components in order, and stops them in reverse order.
 
-use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::Service;
-use kube::runtime::{reflector, watcher};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tricorn_client::Recorder;
 
 use crate::config::KubeletConfig;
-use crate::context::{Context, Machine};
+use crate::context::Context;
 use crate::cri::Cri;
 use crate::error::{Error, Result};
 use crate::images::pull::ImagePuller;
 use crate::network::NodeNetwork;
-use crate::object_cache::ObjectCache;
-use crate::pod::admission::NodeFeatures;
-use crate::pod_manager::{PodManager, Pods};
-use crate::runtime::Containerd;
-use crate::{cgroup, images, logs, node, server};
+use crate::pod_manager::PodManager;
+use crate::runtime::Runtime;
+use crate::{eviction, images, logs, node, resources, runtime, server, shutdown, sources, stats, volumes};
+
+/// How long the last events may take. An unreachable server must not block the shutdown.
+const EVENT_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The node agent.
 #[derive(Debug)]
 pub struct Kubelet;
 
 impl Kubelet {
-    /// Runs a node until `stop` is cancelled: starts containerd, registers the Node, runs its pods, serves its port.
+    /// Runs a node until `stop` is cancelled: starts the container runtime, registers the Node, runs its pods, serves its port.
     ///
-    /// Call it in the node's network namespace. Pods keep running after it returns, unless
-    /// [`KubeletConfig::stop_pods_on_shutdown`] is set.
+    /// Call it in the node's network namespace. Pods keep running after it returns.
     ///
     /// # Errors
-    /// If containerd does not start, or `registries.yaml`, the port or the certificates cannot be used. Later failures are logged and
+    /// If the runtime does not start, or `registries.yaml`, the port or the certificates cannot be used. Later failures are logged and
     /// retried.
     pub fn run(
         config: KubeletConfig,
@@ -46,85 +44,46 @@ impl Kubelet {
     }
 
     async fn work(config: KubeletConfig, client: kube::Client, network: Arc<dyn NodeNetwork>, stop: CancellationToken) -> Result<()> {
-        for path in [&config.pods_dir(), &config.pod_logs_dir] {
+        // The files below the pods' directories, Secrets and tokens included, are readable by whichever user a container runs as.
+        for (path, mode) in [(&config.pods_dir(), 0o750), (&config.pod_logs_dir, 0o750), (&config.checkpoints_dir(), 0o700)] {
             std::fs::create_dir_all(path).map_err(Error::io("create", path))?;
-            // The files below, Secrets and tokens included, are readable by whichever user a container runs as.
-            crate::volumes::set_mode(path, 0o750).map_err(Error::io("set the permissions of", path))?;
+            volumes::set_mode(path, mode).map_err(Error::io("set the permissions of", path))?;
         }
-        cgroup::ensure(&config.cgroup_root(), cgroup::Limits::default())?;
-        for class in ["burstable", "besteffort"] {
-            let limits = cgroup::Limits { cpu_shares: (class == "besteffort").then_some(2), ..Default::default() };
-            cgroup::ensure(&format!("{}/{class}", config.cgroup_root()), limits)?;
-        }
-        let cri = Cri::new(&config.containerd_socket());
+        let cri = Cri::new(&config.runtime_socket());
         let puller = ImagePuller::new(&config, cri.clone())?;
         config.host_resolver()?;
-        crate::cni::remove_corrupt_results();
-        let containerd = Containerd::start(&config, &cri).await?;
-        let result = Self::with_runtime(config.clone(), client, network, cri, puller, stop).await;
-        containerd.stop().await;
-        if config.stop_pods_on_shutdown {
-            let clean = tokio::task::spawn_blocking(move || crate::runtime::cleanup(&config)).await;
-            if let Err(error) = clean {
-                tracing::warn!(%error, "failed to clean up the node's processes, mounts and cgroups");
-            }
-        }
-        result
-    }
+        let runtime = Runtime::start(&config, &cri).await?;
 
-    async fn with_runtime(
-        config: KubeletConfig,
-        client: kube::Client,
-        network: Arc<dyn NodeNetwork>,
-        cri: Cri,
-        puller: Arc<ImagePuller>,
-        stop: CancellationToken,
-    ) -> Result<()> {
-        let socket = config.containerd_socket();
-        images::durable::drop_unsynced(&socket).await?;
-        images::import_pause(&socket).await?;
-        import_archives(&socket, &config.images_dir).await;
-        let machine = Machine::detect(&config);
-        let (services, mut writer) = reflector::store::<Service>();
         // The recorder outlives `stop`, so that the pod workers' last events are written.
         let (recorder, recording) = Recorder::new(client.clone(), "kubelet", &config.node_name, CancellationToken::new());
         let recording = AbortOnDropHandle::new(tokio::spawn(recording));
-        let (listed, services_synced) = tokio::sync::watch::channel(false);
-        let context = Arc::new(Context {
-            objects: ObjectCache::new(client.clone()),
-            volumes: crate::volumes::VolumeManager::new(&config, client.clone())?,
-            features: NodeFeatures::detect(&config.allowed_unsafe_sysctls),
-            config,
-            cri,
-            images: puller,
-            client: client.clone(),
-            recorder,
-            services,
-            services_synced,
-            pod_cidr: tokio::sync::watch::Sender::default(),
-            network,
-            machine,
-        });
-        let pods = Pods::default();
-        let server = server::Server::bind(context.clone(), pods.clone()).await?;
+        let context = Context::new(config, cri, runtime.info.clone(), puller, client, recorder, network);
+        let result = async { Self::run_managers(Arc::new(context?), stop).await }.await;
+        // The recorder ends once its last clone is dropped.
+        let _ = tokio::time::timeout(EVENT_FLUSH_TIMEOUT, recording).await;
+        runtime.stop().await;
+        result
+    }
+
+    async fn run_managers(context: Arc<Context>, stop: CancellationToken) -> Result<()> {
+        context.resources.start().await?;
+        context.volumes.start().await?;
+        let server = server::Server::bind(context.clone()).await?;
         let mut tasks = JoinSet::new();
         tasks.spawn(server.run(stop.clone()));
         tasks.spawn(supervised("node status", &context, &stop, node::run));
         tasks.spawn(supervised("node lease", &context, &stop, node::lease::run));
+        tasks.spawn(supervised("sources", &context, &stop, sources::run));
+        tasks.spawn(supervised("resource manager", &context, &stop, resources::run));
+        tasks.spawn(supervised("volume manager", &context, &stop, volumes::run));
+        tasks.spawn(supervised("runtime upkeep", &context, &stop, runtime::run));
+        tasks.spawn(supervised("image garbage collection", &context, &stop, images::gc::run));
         tasks.spawn(supervised("log rotation", &context, &stop, logs::rotate));
-        tasks.spawn(supervised("image layer sync", &context, &stop, images::durable::keep_synced));
-        let store_service = move |event| {
-            writer.apply_watcher_event(&event);
-            if matches!(event, watcher::Event::InitDone) {
-                listed.send_replace(true);
-            }
-        };
-        tasks.spawn(tricorn_client::reflect(kube::Api::<Service>::all(client), watcher::Config::default(), stop.clone(), store_service));
-        PodManager::new(context.clone(), pods, stop).run().await;
+        tasks.spawn(supervised("stats", &context, &stop, stats::run));
+        tasks.spawn(supervised("eviction manager", &context, &stop, eviction::run));
+        tasks.spawn(supervised("shutdown manager", &context, &stop, shutdown::run));
+        PodManager::new(context, stop).run().await;
         while tasks.join_next().await.is_some() {}
-        drop(context);
-        // The recorder ends once its last clone is dropped. An unreachable server must not block the shutdown.
-        let _ = tokio::time::timeout(std::time::Duration::from_secs(2), recording).await;
         Ok(())
     }
 }
@@ -138,22 +97,4 @@ fn supervised<F: Future<Output = ()>>(
 ) -> impl Future<Output = ()> + use<F> {
     let (context, stop) = (context.clone(), stop.clone());
     tricorn_client::restart_on_panic(what, stop.clone(), move || work(context.clone(), stop.clone()))
-}
-
-/// Imports every image archive in a directory. An archive that fails is logged and skipped.
-async fn import_archives(socket: &Path, directory: &Path) {
-    let Ok(entries) = std::fs::read_dir(directory) else { return };
-    let mut paths: Vec<_> = entries.flatten().map(|entry| entry.path()).filter(|path| path.is_file()).collect();
-    paths.sort();
-    for path in paths {
-        let name = path.display().to_string();
-        let imported = match std::fs::File::open(&path) {
-            Ok(file) => images::import(socket, &name, file).await,
-            Err(source) => Err(Error::io("open", &path)(source)),
-        };
-        match imported {
-            Ok(images) => tracing::info!(archive = name, images = images.join(","), "imported an image archive"),
-            Err(error) => tracing::warn!(archive = name, %error, "failed to import an image archive"),
-        }
-    }
 }

@@ -268,6 +268,12 @@ pub fn old_files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(old)
 }
 
+/// Links a new container's log into the directory that log collectors read.
+pub fn link(_config: &crate::KubeletConfig, _pod: &k8s_openapi::api::core::v1::Pod, _container: &str, _id: &str, _log: &Path) {} // SKELETON
+
+/// Removes that link.
+pub fn unlink(_config: &crate::KubeletConfig, _pod: &k8s_openapi::api::core::v1::Pod, _container: &str, _id: &str) {} // SKELETON
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]

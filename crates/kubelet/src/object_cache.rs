@@ -52,7 +52,7 @@ pub struct ObjectCache {
 
 impl ObjectCache {
     /// An empty cache.
-    pub fn new(client: kube::Client) -> Self {
+    pub fn new(_config: &crate::KubeletConfig, client: kube::Client) -> Self {
         Self { client, config_maps: Mutex::default(), secrets: Mutex::default(), tokens: Mutex::default() }
     }
 
@@ -177,7 +177,7 @@ mod tests {
             let body = json!({"spec": {"expirationSeconds": 3600}, "status": {"token": "t"}});
             std::future::ready(http::Response::builder().body(kube::client::Body::from(body.to_string().into_bytes())))
         });
-        let objects = ObjectCache::new(tricorn_client::in_process(api, "default"));
+        let objects = ObjectCache::new(&crate::testing::config("/nonexistent".as_ref()), tricorn_client::in_process(api, "default"));
         let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}})).unwrap();
         objects.token(&pod, None, 86_400).await.unwrap();
         let tokens = objects.tokens.lock();
@@ -198,7 +198,7 @@ mod tests {
             };
             std::future::ready(http::Response::builder().status(code).body(kube::client::Body::from(body.to_string().into_bytes())))
         });
-        let objects = ObjectCache::new(tricorn_client::in_process(api, "default"));
+        let objects = ObjectCache::new(&crate::testing::config("/nonexistent".as_ref()), tricorn_client::in_process(api, "default"));
         let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}})).unwrap();
         let served = async |response: u16| {
             code.store(response, Ordering::Relaxed);

@@ -14,8 +14,10 @@ pub mod plan;
 pub mod resources;
 pub mod security;
 pub mod spec;
+pub mod start;
 pub mod status;
 mod termination_message;
+pub mod user_namespace;
 pub mod worker;
 
 /// The labels and annotations by which the kubelet identifies its pods in the runtime. They have upstream's names.

@@ -23,8 +23,6 @@ use crate::runtime::events::{self, RuntimeEvent};
 /// How often all containers and sandboxes are listed, in case events were lost.
 const RELIST_INTERVAL: Duration = Duration::from_secs(10);
 const EVENT_QUEUE_LENGTH: usize = 256;
-/// How long pods have to stop with `stop_pods_on_shutdown`.
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pods of the node by UID.
 pub type Pods = Arc<Mutex<HashMap<String, Arc<WorkerHandle>>>>;
@@ -57,7 +55,8 @@ pub struct PodManager {
 
 impl PodManager {
     /// A manager without pods.
-    pub fn new(context: Arc<Context>, pods: Pods, stop: CancellationToken) -> Self {
+    pub fn new(context: Arc<Context>, stop: CancellationToken) -> Self {
+        let pods = context.pods.clone();
         let (workers_stop, known, listed, reappeared) = Default::default();
         Self { context, pods, stop, workers_stop, known, listed, reappeared, synced: false }
     }
@@ -65,7 +64,7 @@ impl PodManager {
     /// Runs until cancelled. Pods keep running afterwards, unless `stop_pods_on_shutdown` is set.
     pub async fn run(mut self) {
         let (sender, mut runtime_events) = mpsc::channel(EVENT_QUEUE_LENGTH);
-        let event_task = tokio::spawn(events::subscribe(self.context.config.containerd_socket(), sender, self.stop.clone()));
+        let event_task = tokio::spawn(events::subscribe(self.context.clone(), sender, self.stop.clone()));
         let api: Api<Pod> = Api::all(self.context.client.clone());
         let selector = format!("spec.nodeName={}", self.context.config.node_name);
         let mut watch = retry_watch("pods", watcher(api, watcher::Config::default().fields(&selector)).boxed());
@@ -88,13 +87,6 @@ impl PodManager {
 
     async fn shut_down(self) {
         let handles: Vec<Arc<WorkerHandle>> = self.pods.lock().drain().map(|(_, handle)| handle).collect();
-        if self.context.config.stop_pods_on_shutdown {
-            handles.iter().for_each(|handle| handle.mark_deleted());
-            let deadline = tokio::time::Instant::now() + STOP_TIMEOUT;
-            while !handles.iter().all(|handle| handle.is_finished()) && tokio::time::Instant::now() < deadline {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        }
         self.workers_stop.cancel();
         for handle in handles {
             if let Ok(handle) = Arc::try_unwrap(handle) {

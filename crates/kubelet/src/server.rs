@@ -49,7 +49,8 @@ pub struct Server {
 
 impl Server {
     /// Reads the certificates and binds the port on the node's address.
-    pub async fn bind(context: Arc<Context>, pods: Pods) -> Result<Self> {
+    pub async fn bind(context: Arc<Context>) -> Result<Self> {
+        let pods = context.pods.clone();
         let tls = auth::acceptor(&context.config)?;
         let address = std::net::SocketAddr::new(context.config.node_ip, context.config.port);
         let listener = TcpListener::bind(address).await.map_err(|error| Error::Invalid(format!("listen on {address}: {error}")))?;

@@ -39,6 +39,8 @@ pub struct MountedVolume {
     pub kind: VolumeKind,
     /// Whether containers get it read-only, whatever they ask for.
     pub read_only: bool,
+    /// Whether the runtime may give its files the container's SELinux label.
+    pub selinux_relabel: bool,
 }
 
 /// What a [`MountedVolume`] holds.
@@ -50,10 +52,46 @@ pub enum VolumeKind {
     Projected,
     /// A raw block device.
     Block,
+    /// An image, which the runtime mounts. The path is empty.
+    Image,
 }
 
 /// A pod's volumes by name.
 pub type MountedVolumes = BTreeMap<String, MountedVolume>;
+
+/// Creates or refreshes the pod's volumes. A failure is also recorded as an event.
+pub async fn set_up(context: &crate::context::Context, pod: &Pod, addresses: &[String]) -> crate::Result<MountedVolumes> {
+    let warn = |reason: &str, message| {
+        context.recorder.event_about(crate::pod::spec::reference(pod, None), tricorn_client::EventKind::Warning, reason, message);
+    };
+    context.volumes.set_up(pod, &context.objects, &context.downward_values(addresses, pod), &warn).await
+}
+
+/// Registers CSI drivers, and unstages the volumes that no pod uses, until cancelled.
+pub async fn run(_context: std::sync::Arc<crate::context::Context>, _stop: tokio_util::sync::CancellationToken) {}
+
+/// What one of a pod's volumes uses.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct VolumeUsage {
+    /// The volume's name in the pod.
+    pub name: String,
+    /// Its PersistentVolumeClaim.
+    pub claim: Option<String>,
+    /// Whether it counts as the pod's ephemeral storage.
+    pub is_ephemeral_storage: bool,
+    /// Bytes in use.
+    pub used_bytes: u64,
+    /// Bytes that are free.
+    pub available_bytes: u64,
+    /// Its size, or that of its file system.
+    pub capacity_bytes: u64,
+    /// Inodes in use.
+    pub inodes_used: u64,
+    /// Inodes that are free.
+    pub inodes_free: u64,
+    /// All inodes.
+    pub inodes: u64,
+}
 
 /// The pod with only those volumes that hold a service account token.
 pub fn with_tokens_only(pod: &Pod) -> Pod {

@@ -68,3 +68,18 @@ package!(
     kms,
     "v2"
 );
+package!(
+    /// The Container Storage Interface: the calls that a kubelet makes to a storage driver on its node.
+    csi,
+    "csi.v1"
+);
+package!(
+    /// How a kubelet discovers the plugins that put a socket into its registration directory.
+    plugin_registration,
+    "pluginregistration"
+);
+package!(
+    /// The device plugin API.
+    device_plugin,
+    "v1beta1"
+);

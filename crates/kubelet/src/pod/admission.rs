@@ -42,13 +42,19 @@ pub struct NodeFeatures {
 
 impl NodeFeatures {
     /// Inspects the host. If containerd disagrees about AppArmor, it refuses to create a container that has a profile.
-    pub fn detect(allowed_unsafe_sysctls: &[String]) -> Self {
+    pub fn detect(config: &crate::KubeletConfig, _runtime: &crate::runtime::RuntimeInfo) -> Self {
+        let allowed_unsafe_sysctls = &config.allowed_unsafe_sysctls;
         let is_enabled = std::fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|value| value.starts_with(b"Y"));
         Self {
             apparmor: is_enabled && ["/sys/kernel/security/apparmor", "/sbin/apparmor_parser"].iter().all(|path| Path::new(path).exists()),
             selinux: Path::new("/sys/fs/selinux/enforce").exists(),
             allowed_unsafe_sysctls: allowed_unsafe_sysctls.iter().map(|pattern| security::dotted_sysctl(pattern)).collect(),
         }
+    }
+
+    /// The names for the Node's `status.declaredFeatures`.
+    pub fn declared(&self) -> Vec<String> {
+        Vec::new() // SKELETON
     }
 
     fn allows_sysctl(&self, name: &str) -> bool {
@@ -72,6 +78,16 @@ fn unsupported(is_set: bool, setting: &str) -> Result<(), Waiting> {
 fn has_huge_pages(resources: Option<&ResourceRequirements>) -> bool {
     let mut limits = resources.into_iter().flat_map(|resources| resources.limits.iter().flatten());
     limits.any(|(name, amount)| name.starts_with("hugepages-") && super::resources::whole(amount) > 0)
+}
+
+/// Checks that the node can enforce every setting of a new pod. The outer error is temporary: the check must be repeated.
+pub async fn check(context: &crate::context::Context, pod: &Pod) -> crate::Result<Result<(), Waiting>> {
+    let mut handler = None;
+    if let Some(name) = spec::runtime_class(pod) {
+        let class = kube::Api::<k8s_openapi::api::node::v1::RuntimeClass>::all(context.client.clone()).get_opt(name).await;
+        handler = class.map_err(crate::Error::api("get", format!("RuntimeClass {name}")))?.map(|class| class.handler);
+    }
+    Ok(check_pod(pod, handler.as_deref(), &context.features))
 }
 
 /// Checks a new pod. `handler` is that of its RuntimeClass, if it names one that exists.

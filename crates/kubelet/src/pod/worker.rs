@@ -13,9 +13,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::jiff::Timestamp;
-use kube::Api;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
@@ -28,14 +26,14 @@ use super::observe::observe;
 use super::observed::{Observed, SyncState, Waiting};
 use super::plan::{self, Action, Plan};
 use super::spec::{self, PodContainer};
-use super::{admission, execute};
+use super::{admission, start};
 use crate::context::Context;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::prober::{Kind, Report};
 use actions::Pull;
 use network::Attachment;
 
-pub use handle::WorkerHandle;
+pub use handle::{Termination, WorkerHandle};
 
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How often the volumes that are made from API objects are refreshed.
@@ -246,12 +244,7 @@ impl Worker {
         if self.admission_checked || is_terminating || !self.observed.sandboxes.is_empty() {
             return Ok(());
         }
-        let mut handler = None;
-        if let Some(name) = spec::runtime_class(pod) {
-            let class = Api::<RuntimeClass>::all(self.context.client.clone()).get_opt(name).await;
-            handler = class.map_err(Error::api("get", format!("RuntimeClass {name}")))?.map(|class| class.handler);
-        }
-        if let Err(Waiting { reason, message }) = admission::check_pod(pod, handler.as_deref(), &self.context.features) {
+        if let Err(Waiting { reason, message }) = admission::check(&self.context, pod).await? {
             self.context.recorder.event_about(spec::reference(pod, None), Warning, &reason, message.clone());
             self.sync_state.termination = Some(Waiting { reason, message: format!("{}{message}", admission::REJECTED) });
         }
@@ -307,7 +300,7 @@ impl Worker {
         }
         // A terminating pod may run for hours and still needs its token. Its ConfigMaps and Secrets may already be deleted.
         let tokens_only = pod.metadata.deletion_timestamp.is_some().then(|| crate::volumes::with_tokens_only(pod));
-        match execute::set_up_volumes(&self.context, tokens_only.as_ref().unwrap_or(pod), self.observed.addresses()).await {
+        match start::set_up_volumes(&self.context, tokens_only.as_ref().unwrap_or(pod), self.observed.addresses()).await {
             Ok(_) => self.warned_refresh = false,
             Err(_) if self.is_being_deleted() || std::mem::replace(&mut self.warned_refresh, true) => {}
             Err(failed) => tracing::warn!(pod = spec::display(pod), error = failed.message, "failed to refresh a pod's volumes; retrying"),

@@ -1,7 +1,7 @@
 //! Subscribes to containerd's task events, so that pod workers react at once when a container starts or exits. The pod manager's periodic
 //! relist covers the events that are lost.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use containerd_client::services::v1::SubscribeRequest;
@@ -36,7 +36,8 @@ pub enum RuntimeEvent {
 }
 
 /// Forwards events, and reconnects after errors, until cancelled.
-pub async fn subscribe(socket: PathBuf, events: mpsc::Sender<RuntimeEvent>, stop: CancellationToken) {
+pub async fn subscribe(context: std::sync::Arc<crate::context::Context>, events: mpsc::Sender<RuntimeEvent>, stop: CancellationToken) {
+    let socket = context.config.containerd_socket();
     loop {
         tokio::select! {
             () = stop.cancelled() => return,

@@ -83,34 +83,12 @@ mod tests {
     use std::sync::Arc;
 
     use axum::body::{Body, to_bytes};
-    use tokio::sync::watch;
 
     use super::*;
-    use crate::config::KubeletConfig;
-    use crate::context::{Context, Machine};
-    use crate::cri::Cri;
 
     /// A kubelet without pods, whose runtime and API server are down.
     fn routes(root: &std::path::Path) -> Routes {
-        let config = KubeletConfig::new("w1", [127, 0, 0, 1].into(), root);
-        std::fs::create_dir_all(config.pods_dir()).unwrap();
-        let down = tower::service_fn(async |_| Err::<http::Response<kube::client::Body>, _>(std::io::Error::other("down")));
-        let (client, cri) = (tricorn_client::in_process(down, "default"), Cri::new(&config.containerd_socket()));
-        let context = Context {
-            images: crate::images::pull::ImagePuller::new(&config, cri.clone()).unwrap(),
-            volumes: crate::volumes::VolumeManager::new(&config, client.clone()).unwrap(),
-            objects: crate::object_cache::ObjectCache::new(client.clone()),
-            features: Default::default(),
-            recorder: tricorn_client::Recorder::silent(),
-            services: kube::runtime::reflector::store().0,
-            services_synced: watch::channel(true).1,
-            pod_cidr: watch::Sender::default(),
-            network: Arc::new(crate::network::OpenNetwork),
-            machine: Machine::detect(&config),
-            config,
-            cri,
-            client,
-        };
+        let context = crate::testing::context(crate::testing::config(root), crate::testing::unreachable_api());
         Routes::new(ServerState { context: Arc::new(context), pods: Default::default(), stop: Default::default() })
     }
 

@@ -147,7 +147,10 @@ mod tests {
         let Some(directory) = private_mounts() else { return };
         let volume = |name: &str, kind| {
             write(&directory.path().join(name).join("key"), "");
-            (name.to_owned(), MountedVolume { path: directory.path().join(name), kind, read_only: kind == VolumeKind::Projected })
+            (
+                name.to_owned(),
+                MountedVolume { path: directory.path().join(name), kind, read_only: kind == VolumeKind::Projected, selinux_relabel: false },
+            )
         };
         let volumes: MountedVolumes =
             [volume("etc", VolumeKind::Projected), volume("run", VolumeKind::Projected), volume("data", VolumeKind::Filesystem)].into();

@@ -36,6 +36,21 @@ impl VolumeManager {
         Ok(Self { pods_dir, node_name: config.node_name.clone(), client, claims, local_path })
     }
 
+    /// Prepares the host's directories and mounts.
+    pub async fn start(&self) -> Result<()> {
+        Ok(()) // SKELETON
+    }
+
+    /// The Node's `status.volumesInUse`. `None` while that is not known yet, and the Node's list must stay.
+    pub fn in_use(&self) -> Option<Vec<String>> {
+        None // SKELETON
+    }
+
+    /// Measures the volumes that are set up for a pod. This can be slow.
+    pub async fn usage(&self, _pod: &Pod) -> Vec<super::VolumeUsage> {
+        Vec::new() // SKELETON
+    }
+
     /// Creates or refreshes the volumes that the pod's containers use. `warn` gets the reason and message of each warning event.
     ///
     /// A volume that fails does not hold up the others, since a token among them would expire. The first failure is returned.

@@ -42,7 +42,7 @@ mount -t proc proc /proc
 mount -t tmpfs -o mode=755,size=256m tmpfs /run
 mkdir -p /run/lock /run/netns
 hostname "$1"
-for place in /var/lib/cni /var/log/pods /var/log/containers; do
+for place in /var/lib/cni /var/lib/kubelet /var/log/pods /var/log/containers; do
   mkdir -p "$2$place" "$place"
   mount --bind "$2$place" "$place"
 done

@@ -19,7 +19,7 @@ use crate::pod::backoff::BackoffEntry;
 use crate::pod::observed::{Failure, Waiting};
 use crate::pod::plan::Action;
 use crate::pod::spec::{self, PodContainer};
-use crate::pod::{execute, image};
+use crate::pod::{execute, image, start};
 
 /// How long a sync waits for an image. After that the pull continues in the background.
 const IMAGE_WAIT_TIMEOUT: Duration = Duration::from_millis(250);
@@ -54,7 +54,7 @@ impl Worker {
         let context = self.context.clone();
         match action {
             Action::CreateSandbox { attempt } => {
-                match execute::create_sandbox(&context, pod, *attempt).await {
+                match start::create_sandbox(&context, pod, *attempt).await {
                     Ok(()) => {
                         self.sync_state.sandbox_failure = None;
                         self.volumes_refreshed_at = Some(Instant::now());
@@ -138,7 +138,7 @@ impl Worker {
         }
         let mut pods = self.pods.clone();
         let deleted = pods.wait_for(|pod| pod.metadata.deletion_timestamp.is_some());
-        let start = execute::ContainerStart { context: &self.context, pod, pod_container, attempt, observed: &self.observed };
+        let start = start::ContainerStart { context: &self.context, pod, pod_container, attempt, observed: &self.observed };
         // Do not keep waiting for the volumes of a pod that is deleted meanwhile.
         let prepared = tokio::select! {
             biased;

@@ -11,6 +11,19 @@ use super::{PendingExits, Worker};
 use crate::context::Context;
 use crate::pod::spec;
 
+/// Why the kubelet stops a pod that was not deleted. The pod ends as Failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Termination {
+    /// The status reason, such as `Evicted`.
+    pub reason: String,
+    /// The status message.
+    pub message: String,
+    /// The longest grace period, if the pod's own is not to apply.
+    pub max_grace_period: Option<std::time::Duration>,
+    /// Whether the pod gets the condition DisruptionTarget, with the reason TerminationByKubelet.
+    pub is_disruption: bool,
+}
+
 /// The pod manager's handle to a pod worker.
 pub struct WorkerHandle {
     pods: watch::Sender<Arc<Pod>>,
@@ -56,6 +69,33 @@ impl WorkerHandle {
     pub fn mark_missing(&self) {
         self.removed_from_api.cancel();
     }
+
+    /// Stops the pod for good. The caller records the event.
+    pub fn terminate(&self, _termination: Termination) {} // SKELETON
+
+    /// Whether the pod was admitted, and may still run containers.
+    pub fn is_active(&self) -> bool {
+        !self.is_finished() // SKELETON
+    }
+
+    /// Waits until all containers have stopped for good and the volumes are torn down. It does not wait for the API.
+    pub async fn stopped(&self) {} // SKELETON
+
+    /// The pod with its allocated resources and the status that the worker last computed, which may be newer than the API's.
+    pub fn local_pod(&self) -> Arc<Pod> {
+        self.pod() // SKELETON
+    }
+
+    /// The pod's sandboxes and containers at the last sync.
+    pub fn observed(&self) -> Arc<crate::pod::observed::Observed> {
+        Arc::default() // SKELETON
+    }
+
+    /// Waits until the API has the status that the worker last computed.
+    pub async fn status_written(&self) {} // SKELETON
+
+    /// Sets up the pod's volumes again now, because something that they are made from has changed.
+    pub fn refresh_volumes(&self) {} // SKELETON
 
     /// Triggers a sync, because something changed in the runtime.
     pub fn wake(&self) {

@@ -40,7 +40,7 @@ impl Plugin for Claim {
             acquire(request, &volume).await.map_err(|cause| set_up_failed(&volume.name, cause))?;
         }
         let kind = if volume.source == Source::LocalBlock { VolumeKind::Block } else { VolumeKind::Filesystem };
-        Ok(MountedVolume { path: volume.path, kind, read_only: volume.read_only })
+        Ok(MountedVolume { path: volume.path, kind, read_only: volume.read_only, selinux_relabel: false })
     }
 }
 

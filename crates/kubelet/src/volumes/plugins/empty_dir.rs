@@ -27,7 +27,7 @@ impl Plugin for EmptyDir<'_> {
             other => return Err(set_up_failed(name, format!("emptyDir.medium {other:?} is not supported; use \"Memory\" or none"))),
         };
         self.create(path, in_memory, FsGroup::of(request.pod)).map_err(|error| set_up_failed(name, Error::io("create", path)(error)))?;
-        Ok(MountedVolume { path: path.clone(), kind: VolumeKind::Filesystem, read_only: false })
+        Ok(MountedVolume { path: path.clone(), kind: VolumeKind::Filesystem, read_only: false, selinux_relabel: false })
     }
 }
 

@@ -22,7 +22,7 @@ impl Plugin for HostPath<'_> {
     async fn set_up(&self, request: &mut SetUp<'_>) -> Result<MountedVolume, String> {
         let path = PathBuf::from(&self.0.path);
         check(&path, self.0.type_.as_deref().unwrap_or_default()).map_err(|cause| set_up_failed(&request.volume.name, cause))?;
-        Ok(MountedVolume { path, kind: VolumeKind::Filesystem, read_only: false })
+        Ok(MountedVolume { path, kind: VolumeKind::Filesystem, read_only: false, selinux_relabel: false })
     }
 }
 

@@ -53,6 +53,6 @@ impl Plugin for Projected {
             Err(message) => return Err(message),
         }
         // Read-only, because the kubelet writes here as root and must not meet links that a container has made.
-        Ok(MountedVolume { path, kind: VolumeKind::Projected, read_only: true })
+        Ok(MountedVolume { path, kind: VolumeKind::Projected, read_only: true, selinux_relabel: false })
     }
 }

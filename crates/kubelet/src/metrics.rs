@@ -1,0 +1,31 @@
+//! The kubelet's own metrics, under upstream's names.
+
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+
+/// Something that is counted or timed.
+#[derive(Debug, Clone, Copy)]
+pub enum Event<'a> {
+    /// A pod's containers all run for the first time, this long after the kubelet saw it.
+    PodStarted(Duration),
+    /// A sync of a pod worker: `create`, `update`, `sync` or `kill`.
+    PodSync(&'static str, Duration),
+    /// A probe of a container: its type (`Liveness`, `Readiness` or `Startup`), and whether it succeeded.
+    Probe(&'a Pod, &'a str, &'static str, bool, Duration),
+    /// A pod has left the node, and its series with it.
+    PodRemoved(&'a str),
+    /// A relist of the runtime's containers.
+    Relist(Duration),
+    /// A CRI call by upstream's `operation_type`, and whether it succeeded.
+    RuntimeOperation(&'static str, bool, Duration),
+    /// A cgroup operation: `create`, `update` or `destroy`.
+    CgroupOperation(&'static str, Duration),
+    /// A volume operation: the plugin, upstream's `operation_name`, and whether it succeeded.
+    StorageOperation(&'a str, &'static str, bool, Duration),
+    /// Admission rejected a pod for this reason.
+    AdmissionRejected(&'a str),
+}
+
+/// Records an event in the process's metrics.
+pub fn record(_event: Event<'_>) {}

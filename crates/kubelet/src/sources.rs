@@ -1,0 +1,39 @@
+//! Where the kubelet's pods and Services come from: the API, a directory of static pods, and checkpoints while no server answers.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+use tokio_util::sync::CancellationToken;
+
+use crate::config::KubeletConfig;
+use crate::context::Context;
+use crate::error::Result;
+
+/// The state of the sources that other parts read.
+#[derive(Debug)]
+pub struct Sources {}
+
+impl Sources {
+    /// Reads the checkpoints, if there are any.
+    pub fn new(_config: &KubeletConfig) -> Result<Self> {
+        Ok(Self {})
+    }
+
+    /// The UID of the API object that gets the pod's status: its own, or that of a static pod's mirror pod once there is one.
+    pub fn api_uid(&self, pod: &Pod) -> Option<String> {
+        pod.metadata.uid.clone() // SKELETON
+    }
+
+    /// The variables by which a pod's containers find Services. It waits until the Services are known, except for a static pod.
+    pub async fn service_variables(&self, _pod: &Pod) -> Result<Vec<(String, String)>, String> {
+        Ok(Default::default()) // SKELETON
+    }
+}
+
+/// Whether the pod comes from a file.
+pub fn is_static(_pod: &Pod) -> bool {
+    false // SKELETON
+}
+
+/// Runs the watches other than that of pods, until cancelled.
+pub async fn run(_context: Arc<Context>, _stop: CancellationToken) {}
