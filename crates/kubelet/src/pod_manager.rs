@@ -110,6 +110,7 @@ impl PodManager {
                 if !std::mem::replace(&mut self.synced, true) {
                     self.relist().await;
                     self.adopt_directories();
+                    self.context.sources.mark_synced();
                 }
             }
             watcher::Event::Apply(pod) => self.update_pod(Arc::new(pod)),

@@ -11,12 +11,31 @@ use crate::error::Result;
 
 /// The state of the sources that other parts read.
 #[derive(Debug)]
-pub struct Sources {}
+pub struct Sources {
+    /// Cancelled once all pods are known.
+    synced: CancellationToken,
+}
 
 impl Sources {
     /// Reads the checkpoints, if there are any.
     pub fn new(_config: &KubeletConfig) -> Result<Self> {
-        Ok(Self {})
+        Ok(Self { synced: CancellationToken::new() })
+    }
+
+    /// Whether the API has listed the node's pods, the static pods have been read, and each has its worker in [`Context::pods`]. Before
+    /// that, nothing on the node may be taken for an orphan.
+    pub fn is_synced(&self) -> bool {
+        self.synced.is_cancelled()
+    }
+
+    /// Waits until [`Self::is_synced`], which is never while no server answers.
+    pub async fn synced(&self) {
+        self.synced.cancelled().await;
+    }
+
+    /// Declares that all pods are known.
+    pub(crate) fn mark_synced(&self) {
+        self.synced.cancel();
     }
 
     /// The UID of the API object that gets the pod's status: its own, or that of a static pod's mirror pod once there is one.
@@ -31,8 +50,10 @@ impl Sources {
 }
 
 /// Whether the pod comes from a file.
-pub fn is_static(_pod: &Pod) -> bool {
-    false // SKELETON
+pub fn is_static(pod: &Pod) -> bool {
+    let annotation = |key: &str| pod.metadata.annotations.as_ref().and_then(|annotations| annotations.get(key));
+    annotation("kubernetes.io/config.source").is_some_and(|source| source == "file")
+        && annotation("kubernetes.io/config.hash") == pod.metadata.uid.as_ref()
 }
 
 /// Runs the watches other than that of pods, until cancelled.
