@@ -66,6 +66,10 @@ impl Cri {
         version(runtime, VersionRequest) -> VersionResponse, "get version of", SHORT_TIMEOUT;
         /// Conditions of the runtime: RuntimeReady and NetworkReady.
         status(runtime, StatusRequest) -> StatusResponse, "get status of", SHORT_TIMEOUT;
+        /// The runtime's cgroup driver. containerd 1.x does not implement it.
+        runtime_config(runtime, RuntimeConfigRequest) -> RuntimeConfigResponse, "get configuration of", SHORT_TIMEOUT;
+        /// Tells the runtime the node's pod CIDRs.
+        update_runtime_config(runtime, UpdateRuntimeConfigRequest) -> UpdateRuntimeConfigResponse, "set pod CIDR of", SHORT_TIMEOUT;
         /// Creates and starts a pod sandbox.
         run_pod_sandbox(runtime, RunPodSandboxRequest) -> RunPodSandboxResponse, "create sandbox for pod", LONG_TIMEOUT;
         /// Stops a sandbox and takes its network down.
@@ -86,6 +90,10 @@ impl Cri {
         list_containers(runtime, ListContainersRequest) -> ListContainersResponse, "list containers of", SHORT_TIMEOUT;
         /// State of a container.
         container_status(runtime, ContainerStatusRequest) -> ContainerStatusResponse, "get status of container", SHORT_TIMEOUT;
+        /// Changes the cgroup limits of a running container.
+        update_container_resources(runtime, UpdateContainerResourcesRequest) -> UpdateContainerResourcesResponse, "update resources of container", SHORT_TIMEOUT;
+        /// What one container uses.
+        container_stats(runtime, ContainerStatsRequest) -> ContainerStatsResponse, "get stats of container", SHORT_TIMEOUT;
         /// What containers use.
         list_container_stats(runtime, ListContainerStatsRequest) -> ListContainerStatsResponse, "list container stats of", SHORT_TIMEOUT;
         /// Reopens a container's log file after rotation.
@@ -111,6 +119,15 @@ impl Cri {
         let request = cri::StopContainerRequest { container_id: id.to_owned(), timeout: grace.as_secs() as i64 };
         let mut client = self.runtime.clone();
         call("stop container", id, grace + LONG_TIMEOUT, client.stop_container(request)).await.map(drop)
+    }
+
+    /// Tells the runtime that a pod's cgroup has been resized. It is only a notice, so a runtime that does not implement it is no error.
+    pub async fn update_pod_sandbox_resources(&self, id: &str, request: cri::UpdatePodSandboxResourcesRequest) -> Result<()> {
+        let mut client = self.runtime.clone();
+        match call("update resources of sandbox", id, SHORT_TIMEOUT, client.update_pod_sandbox_resources(request)).await {
+            Err(Error::Runtime { status, .. }) if status.code() == tonic::Code::Unimplemented => Ok(()),
+            result => result.map(drop),
+        }
     }
 
     /// Runs a command in a container, and returns its exit code and output.

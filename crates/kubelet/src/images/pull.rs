@@ -19,6 +19,7 @@ use super::registries::{Registries, api_host, registry_name};
 use crate::config::KubeletConfig;
 use crate::cri::Cri;
 use crate::error::{Error, Result};
+use crate::pod::image::FailedPull;
 
 /// Credentials from a pod's Secrets that are tried at one host.
 const CREDENTIALS_LIMIT: usize = 16;
@@ -113,6 +114,8 @@ pub struct ImagePuller {
     records: tokio::sync::Mutex<PullRecords>,
     /// Weak, so that a pull is cancelled when the last pod stops waiting for it.
     running: parking_lot::Mutex<HashMap<PullKey, WeakShared<Pull>>>,
+    /// The back-offs of image volumes, by pod UID and image.
+    pub failed_volumes: parking_lot::Mutex<HashMap<(String, String), FailedPull>>,
 }
 
 impl ImagePuller {
@@ -126,7 +129,7 @@ impl ImagePuller {
             read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(Error::io("read", &records_file))?,
         };
         let (socket, records, running) = (config.containerd_socket(), records.into(), Default::default());
-        Ok(Arc::new(Self { cri, socket, registries, records_file, records, running }))
+        Ok(Arc::new(Self { cri, socket, registries, records_file, records, running, failed_volumes: Default::default() }))
     }
 
     /// Whether a pod with this keyring may use an image that is on the node without pulling it.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, ImageVolumeSource, Pod};
 use k8s_openapi::jiff::Timestamp;
 use tricorn_client::EventKind::{Normal, Warning};
 use tricorn_proto::cri::Image;
@@ -22,8 +22,10 @@ pub const IMAGE_PULL_BACK_OFF: &str = "ImagePullBackOff";
 const ERROR_DISPLAY_TIME: Duration = Duration::from_secs(2);
 /// How often a waiting container checks whether its image has been imported or its `image` changed.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the back-off of an image volume is remembered. Its pod may be gone.
+const VOLUME_FAILURE_LIFETIME: Duration = Duration::from_mins(10);
 
-/// The last failed pull for a container.
+/// The last failed pull for a container or an image volume.
 #[derive(Debug, Clone)]
 pub struct FailedPull {
     image: Option<String>,
@@ -40,10 +42,42 @@ impl FailedPull {
 
 /// Returns the container's image, or why the container has to wait. The future may be dropped at any point.
 pub async fn ensure(context: &Context, pod: &Pod, container: &Container, failed: Option<&FailedPull>) -> Result<Image, Waiting> {
-    let name = container.image.as_deref().unwrap_or_default();
-    let policy = container.image_pull_policy.as_deref().unwrap_or("IfNotPresent");
+    let failed = failed.filter(|failed| failed.blocks_until(container, Timestamp::now()).is_some());
+    let (name, policy) = (container.image.as_deref(), container.image_pull_policy.as_deref());
+    get(context, pod, Some(&container.name), name.unwrap_or_default(), policy, failed).await
+}
+
+/// Returns the image of an image volume, or why its containers have to wait. After a failed pull it fails at once until the back-off ends.
+pub async fn ensure_volume(context: &Context, pod: &Pod, volume: &ImageVolumeSource) -> Result<Image, Waiting> {
+    let name = volume.reference.as_deref().unwrap_or_default();
+    let key = (pod.metadata.uid.clone().unwrap_or_default(), name.to_owned());
+    let previous = context.images.failed_volumes.lock().get(&key).cloned();
+    let blocking = previous.as_ref().filter(|failed| failed.backoff.until(failed.backoff.updated, Timestamp::now()).is_some());
+    let result = get(context, pod, None, name, volume.pull_policy.as_deref(), blocking).await;
+    if let Err(waiting) = &result
+        && waiting.reason == ERR_IMAGE_PULL
+    {
+        let now = Timestamp::now();
+        let backoff = BackoffEntry::next(previous.map(|failed| failed.backoff), now);
+        let mut failures = context.images.failed_volumes.lock();
+        failures.retain(|_, failed| now.duration_since(failed.backoff.updated).unsigned_abs() < VOLUME_FAILURE_LIFETIME);
+        failures.insert(key, FailedPull { image: volume.reference.clone(), backoff, error: waiting.message.clone() });
+    }
+    result
+}
+
+/// Gets the image `name`, with events about `container` or else the pod. While a failed pull is `blocking`, there is no new one.
+async fn get(
+    context: &Context,
+    pod: &Pod,
+    container: Option<&str>,
+    name: &str,
+    policy: Option<&str>,
+    blocking: Option<&FailedPull>,
+) -> Result<Image, Waiting> {
+    let policy = policy.unwrap_or("IfNotPresent");
     let event = |kind, reason: &str, message: String| {
-        context.recorder.event_about(spec::reference(pod, Some(&container.name)), kind, reason, message);
+        context.recorder.event_about(spec::reference(pod, container), kind, reason, message);
     };
     let fail = |event_reason: &str, reason: &str, message: String| {
         event(Warning, event_reason, message.clone());
@@ -72,7 +106,7 @@ pub async fn ensure(context: &Context, pod: &Pod, container: &Container, failed:
             format!("Container image {name:?} is not present with pull policy of Never"),
         ));
     }
-    if let Some(failed) = failed.filter(|failed| failed.blocks_until(container, Timestamp::now()).is_some()) {
+    if let Some(failed) = blocking {
         let message = format!("Back-off pulling image {name:?}: {ERR_IMAGE_PULL}: {}", failed.error);
         return Err(Waiting { reason: IMAGE_PULL_BACK_OFF.into(), message });
     }
