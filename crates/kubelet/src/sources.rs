@@ -33,6 +33,14 @@ impl Sources {
         self.synced.cancelled().await;
     }
 
+    /// Whether the pod is known only from a checkpoint. It may have been deleted since, so it must not get a new sandbox.
+    pub fn is_unconfirmed(&self, _pod: &Pod) -> bool {
+        false // SKELETON
+    }
+
+    /// Removes the checkpoint of a pod that the kubelet stops for good, so that a restarted kubelet does not start it again.
+    pub fn discard_checkpoint(&self, _pod_uid: &str) {} // SKELETON
+
     /// Declares that all pods are known.
     pub(crate) fn mark_synced(&self) {
         self.synced.cancel();
