@@ -25,6 +25,10 @@ pub enum Event<'a> {
     StorageOperation(&'a str, &'static str, bool, Duration),
     /// Admission rejected a pod for this reason.
     AdmissionRejected(&'a str),
+    /// A container's status became terminated: its type (`container`, `init_container` or `ephemeral_container`), exit code and reason.
+    ContainerTerminated(&'static str, i32, &'a str),
+    /// An attempt to create a sandbox for the pod, and whether it succeeded.
+    SandboxStarted(&'a Pod, bool),
 }
 
 /// Records an event in the process's metrics.
