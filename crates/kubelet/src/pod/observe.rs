@@ -6,7 +6,7 @@ use k8s_openapi::jiff::Timestamp;
 use tricorn_meta::IpFamily;
 use tricorn_proto::cri;
 
-use super::observed::{ContainerInstance, Observed, Sandbox, State};
+use super::observed::{ContainerInstance, Observed, Sandbox, State, User};
 use super::{labels, termination_message};
 use crate::context::Context;
 use crate::error::Result;
@@ -105,6 +105,7 @@ async fn describe_container(context: &Context, uid: &str, found: &cri::Container
         image_ref: status.image_ref,
         hash: status.annotations.get(labels::CONTAINER_HASH).cloned().unwrap_or_default(),
         log_path: status.log_path,
+        user: status.user.and_then(|user| user.linux).map(|user| User { uid: user.uid, gid: user.gid, groups: user.supplemental_groups }),
     }))
 }
 

@@ -22,9 +22,10 @@ pub struct Sandbox {
 }
 
 /// The state of a container instance.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum State {
     /// Created, not started.
+    #[default]
     Created,
     /// Running.
     Running {
@@ -49,7 +50,7 @@ pub enum State {
 }
 
 /// One instance of a container. Each restart creates a new one.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ContainerInstance {
     /// The runtime's id.
     pub id: String,
@@ -71,6 +72,19 @@ pub struct ContainerInstance {
     pub hash: String,
     /// Its log file.
     pub log_path: String,
+    /// The identity of its first process, if the runtime reports it.
+    pub user: Option<User>,
+}
+
+/// The identity of a process.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct User {
+    /// The user ID.
+    pub uid: i64,
+    /// The primary group.
+    pub gid: i64,
+    /// The supplemental groups.
+    pub groups: Vec<i64>,
 }
 
 impl ContainerInstance {

@@ -23,10 +23,7 @@ fn after_a_reboot(ended: &[(&str, i32)]) -> Observed {
         attempt: 0,
         created: then,
         state: State::Exited { started: then, finished: then, code: *code, reason: String::new(), message: String::new() },
-        image: String::new(),
-        image_ref: String::new(),
-        hash: String::new(),
-        log_path: String::new(),
+        ..ContainerInstance::default()
     };
     Observed { sandboxes: vec![sandbox(1), sandbox(0)], containers: ended.iter().map(left).collect() }
 }
