@@ -1,4 +1,4 @@
-//! Load generators and reports that compare Tricorn with etcd, kube-apiserver, kube-proxy and CoreDNS: throughput, latency, CPU time
+//! Load generators and reports that compare Tricorn with etcd, kube-apiserver, kubelet, kube-proxy and CoreDNS: throughput, latency, CPU time
 //! and memory.
 //!
 //! Servers are observed only through their APIs and `/proc`. This crate must not depend on the store or any other component.
@@ -14,6 +14,7 @@ mod idle_clients;
 pub mod kv;
 mod link_proxy;
 mod measure;
+pub mod node;
 mod port;
 mod process;
 pub mod proxy;

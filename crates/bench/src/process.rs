@@ -1,7 +1,9 @@
-//! Reads the CPU time and memory of the servers' processes.
+//! The measured processes: their CPU time and memory, and pausing them.
 
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result};
+use nix::sys::signal::{Signal, kill};
 use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
 
@@ -67,6 +69,23 @@ fn bytes_of(pid: u32, label: &str) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let kibibytes: u64 = status.lines().find_map(|line| line.strip_prefix(label)?.trim().strip_suffix(" kB")?.parse().ok())?;
     Some(kibibytes << 10)
+}
+
+/// Keeps a process stopped until this is dropped.
+pub(crate) struct Stopped(Pid);
+
+impl Stopped {
+    pub fn new(pid: u32) -> Result<Self> {
+        let pid = Pid::from_raw(pid.try_into()?);
+        kill(pid, Signal::SIGSTOP).with_context(|| format!("stop process {pid}"))?;
+        Ok(Self(pid))
+    }
+}
+
+impl Drop for Stopped {
+    fn drop(&mut self) {
+        let _ = kill(self.0, Signal::SIGCONT);
+    }
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@ mod dns;
 mod metrics;
 mod network;
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -12,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use k8s_openapi::api::core::v1::Taint;
 use tokio_util::sync::CancellationToken;
 use tricorn_client::{Informers, Recorder};
 use tricorn_cluster::join::{AgentJoinConfig, AgentMembership, join_agent, maintain_membership};
@@ -36,30 +34,8 @@ const STANDARD_CNI_CONF_DIR: &str = "/etc/cni/net.d";
 pub struct Config {
     /// The node's name, address and data directory, and how it joins.
     pub join: AgentJoinConfig,
-    /// Archives to import at every start.
-    pub images_dir: PathBuf,
-    /// Where the volumes of the `local-path` StorageClass are kept.
-    pub local_storage_dir: PathBuf,
-    /// `registries.yaml`, if not the default one.
-    pub private_registry: Option<PathBuf>,
-    /// The host's resolver configuration, if not the default one.
-    pub resolv_conf: Option<PathBuf>,
-    /// Sysctls outside the safe set that pods may set.
-    pub allowed_unsafe_sysctls: Vec<String>,
-    /// The directory for pod logs.
-    pub pod_logs_dir: PathBuf,
-    /// The parent control group of its pods.
-    pub cgroup_root: Option<String>,
-    /// Labels of a new Node.
-    pub labels: BTreeMap<String, String>,
-    /// Taints of a new Node.
-    pub taints: Vec<Taint>,
-    /// The maximum number of pods.
-    pub max_pods: u32,
-    /// containerd's executable.
-    pub containerd: PathBuf,
-    /// runc's executable.
-    pub runc: PathBuf,
+    /// The kubelet's settings, without those that come from the cluster.
+    pub kubelet: KubeletConfig,
     /// Directory of the CNI plugins, if not the default one.
     pub cni_bin_dir: Option<PathBuf>,
     /// Directory of another CNI plugin's configuration, if not the default one.
@@ -68,13 +44,6 @@ pub struct Config {
     pub pod_mtu: Option<u32>,
     /// Where the network's metrics are served, if not at the default address.
     pub metrics_address: Option<SocketAddr>,
-}
-
-impl Config {
-    /// The directory of the kubelet, containerd and the CNI state.
-    fn agent_dir(&self) -> PathBuf {
-        self.join.data_dir.join("agent")
-    }
 }
 
 /// Runs an agent until `stop` is cancelled. Its pods keep running afterwards.
@@ -147,34 +116,16 @@ async fn serve(config: &Config, membership: &AgentMembership, stop: Cancellation
 }
 
 fn kubelet_config(config: &Config, membership: &AgentMembership, node_addresses: &[IpAddr]) -> Result<KubeletConfig> {
-    // Absolute, because containerd's socket is bound under this path.
-    let root = std::path::absolute(config.agent_dir()).context("find the data directory")?;
-    let absolute = |path: &Path| std::path::absolute(path).with_context(|| format!("find {}", path.display()));
     let node_ip = *node_addresses.first().context("the node has no address: set --node-ip")?;
-    let mut kubelet = KubeletConfig::new(&config.join.name, node_ip, &root);
+    let mut kubelet = KubeletConfig { node_ip, ..config.kubelet.clone() };
     kubelet.secondary_node_ip = node_addresses.get(1).copied();
-    kubelet.pod_logs_dir = absolute(&config.pod_logs_dir)?;
-    kubelet.images_dir = absolute(&config.images_dir)?;
-    kubelet.local_storage_dir = absolute(&config.local_storage_dir)?;
-    kubelet.private_registry = config.private_registry.clone();
-    kubelet.resolv_conf = config.resolv_conf.clone();
-    kubelet.allowed_unsafe_sysctls = config.allowed_unsafe_sysctls.clone();
     kubelet.cluster_dns = membership.settings.cluster_dns.parse().context("parse the cluster DNS address")?;
     kubelet.cluster_domain = membership.settings.cluster_domain.clone();
     kubelet.primary_pod_family = IpFamily::of(membership.settings.pod_ranges()?.first().map_or(node_ip, |range| range.addr()));
     kubelet.tls_cert = membership.pki.join("kubelet.crt");
     kubelet.tls_key = membership.pki.join("kubelet.key");
     kubelet.client_ca = membership.pki.join("ca.crt");
-    kubelet.containerd = config.containerd.clone();
-    kubelet.runc = config.runc.clone();
     configure_cni(&mut kubelet, config, !membership.disabled.contains(&Addon::Network))?;
-    kubelet.node_labels = config.labels.clone();
-    kubelet.taints = config.taints.clone();
-    kubelet.max_pods = config.max_pods;
-    kubelet.version = crate::version::GIT_VERSION.to_owned();
-    if let Some(root) = &config.cgroup_root {
-        kubelet.cgroup_parent.clone_from(root);
-    }
     Ok(kubelet)
 }
 

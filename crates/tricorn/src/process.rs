@@ -4,5 +4,6 @@ pub mod allocator;
 pub mod host;
 pub mod lock;
 pub mod memory;
+pub mod oom_score;
 pub mod open_files;
 pub mod signals;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{Api, Patch, PatchParams};
-use nix::sys::signal::{Signal, kill, killpg};
+use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
@@ -20,6 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::host::{Host, connect};
 use super::{Cluster, OUTSIDE_NODE, Row, Total};
+use crate::process::Stopped;
 use crate::services;
 
 /// kube-proxy syncs without delay, and leaves alone what is shared by the whole machine: the size of the conntrack table.
@@ -55,23 +56,6 @@ impl Drop for KubeProxy {
         if let Some(pid) = self.process.id() {
             let _ = killpg(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
         }
-    }
-}
-
-/// Keeps a process stopped until this is dropped.
-struct Stopped(Pid);
-
-impl Stopped {
-    fn new(pid: u32) -> Result<Self> {
-        let pid = Pid::from_raw(pid.try_into()?);
-        kill(pid, Signal::SIGSTOP).with_context(|| format!("stop process {pid}"))?;
-        Ok(Self(pid))
-    }
-}
-
-impl Drop for Stopped {
-    fn drop(&mut self) {
-        let _ = kill(self.0, Signal::SIGCONT);
     }
 }
 

@@ -28,7 +28,7 @@ pub fn config(agent: &Config, settings: &NetworkSettings, node_addresses: &[IpAd
     };
     let (pods, services) = (settings.pod_ranges()?, settings.service_ranges()?);
     // This server runs in the host's network, so it can use a local stub such as systemd-resolved's, which pods cannot.
-    let path = agent.resolv_conf.clone().unwrap_or_else(|| PathBuf::from("/etc/resolv.conf"));
+    let path = agent.kubelet.resolv_conf.clone().unwrap_or_else(|| PathBuf::from("/etc/resolv.conf"));
     let nameservers = move || {
         let listed = ResolvConf::read(&path).map_err(std::io::Error::other)?.nameservers;
         Ok(listed.iter().filter_map(|server| Some(SocketAddr::new(server.parse().ok()?, PORT))).collect())

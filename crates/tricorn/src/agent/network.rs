@@ -58,7 +58,7 @@ impl Network {
         let is_on = |addon| !membership.disabled.contains(&addon);
         let (name, cluster_ranges) = (&config.join.name, membership.settings.pod_ranges()?);
         let (readiness, mut registry) = (Readiness::default(), Registry::default());
-        let cni_dir = config.agent_dir().join("cni");
+        let cni_dir = config.kubelet.root_dir.join("cni");
 
         let mut enforcer = None;
         if is_on(Addon::Network) && is_on(Addon::NetworkPolicy) {

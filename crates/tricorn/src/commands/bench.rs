@@ -4,6 +4,7 @@ mod api_servers;
 mod client_memory;
 mod dns;
 mod impairments;
+mod node;
 mod proxy;
 mod report;
 mod stores;
@@ -15,6 +16,7 @@ use anyhow::{Context, Result};
 use clap::Subcommand;
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use serde::Serialize;
+use tricorn_bench::node::{NodeArgs, NodeResults};
 use tricorn_bench::proxy::{ProxyArgs, ProxyResults};
 use tricorn_bench::{api, compare, kv};
 
@@ -86,6 +88,8 @@ enum Action {
     DnsServer(dns::ServerArgs),
     /// Compare the cost of an endpoint change with kube-proxy, and measure that of a pod under NetworkPolicies (needs root)
     Proxy(ProxyArgs),
+    /// Compare pod start times and the agent's idle cost with upstream's kubelet (needs root)
+    Node(NodeArgs),
     /// Run all benchmarks and print one report (needs root, strace and etcd)
     Report(report::Args),
 }
@@ -132,6 +136,7 @@ impl Args {
             Action::Dns(args) => render(&Box::pin(dns::run(&args, scratch()?.path(), &progress)).await?, dns::DnsResults::to_text),
             Action::DnsServer(args) => return Box::pin(dns::serve(args)).await,
             Action::Proxy(args) => render(&Box::pin(proxy::run(&args, scratch()?.path(), &progress)).await?, ProxyResults::to_text),
+            Action::Node(args) => render(&Box::pin(node::run(&args, scratch()?.path(), &progress)).await?, NodeResults::to_text),
             Action::Report(args) => render(&Box::pin(report::run(&args, scratch()?.path(), &progress)).await?, report::Report::to_text),
         }?;
         display.finish();

@@ -17,7 +17,7 @@ use tricorn_store::Timing;
 
 use crate::logging::LogFlags;
 use crate::process::host::{default_route_address, host_name};
-use crate::process::{open_files, signals};
+use crate::process::{oom_score, open_files, signals};
 use crate::server;
 use crate::store::flags::{auto_compaction, parse_duration, timing};
 
@@ -135,6 +135,7 @@ impl Args {
     pub async fn run(self) -> Result<()> {
         self.log.start()?;
         open_files::raise_limit();
+        oom_score::protect();
         let stop = signals::shutdown()?;
         let name = self.name.unwrap_or_else(host_name);
         if name.is_empty() {

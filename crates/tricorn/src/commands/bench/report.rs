@@ -10,13 +10,14 @@ use kube::api::{Api, DeleteParams, ListParams, ObjectMeta, PostParams};
 use serde::Serialize;
 use tricorn_bench::ProgressFn;
 use tricorn_bench::failover::first_write;
+use tricorn_bench::node::{NodeArgs, NodeResults};
 use tricorn_bench::proxy::{POLICIES, ProxyArgs, ProxyResults, SERVICES};
 use tricorn_testbed::{Cluster, ClusterConfig, Role, Silent, is_root, kill_processes, start, status};
 
 use super::api_servers::{self, ApiResults};
 use super::dns::{self, DnsResults};
-use super::proxy;
 use super::stores::{self, StoreResults, percentile};
+use super::{node, proxy};
 
 /// How long the cluster idles before its memory is measured.
 const IDLE_TIME: Duration = Duration::from_secs(20);
@@ -35,6 +36,9 @@ pub struct Args {
     /// Path of the kube-proxy that `bench report` compares with; without it, only Tricorn's proxy is measured
     #[arg(long)]
     kube_proxy: Option<PathBuf>,
+    /// Path of the kubelet that `bench report` compares with; without it, only Tricorn's agent is measured
+    #[arg(long)]
+    kubelet: Option<PathBuf>,
     /// Duration of each workload in seconds
     #[arg(long, default_value_t = 5)]
     pub duration: u64,
@@ -71,6 +75,8 @@ pub struct Report {
     dns: DnsResults,
     /// Services and NetworkPolicy.
     proxy: ProxyResults,
+    /// Pod starts and the agent's idle cost.
+    node: NodeResults,
     /// The store compared with etcd.
     stores: StoreResults,
 }
@@ -93,6 +99,7 @@ impl Report {
         let _ = write!(text, "\nKubernetes API\n{}", self.api.to_text());
         let _ = write!(text, "\nCluster DNS\n{}", self.dns.to_text());
         let _ = write!(text, "\nServices and NetworkPolicy\n{}", self.proxy.to_text());
+        let _ = write!(text, "\nPods on a node\n{}", self.node.to_text());
         let _ = write!(text, "\netcd v3 API, three members each, on loopback without TLS, with fsync\n{}", self.stores.to_text());
         text
     }
@@ -113,6 +120,7 @@ pub async fn run(args: &Args, dir: &Path, progress: ProgressFn<'_>) -> Result<Re
     let proxy =
         ProxyArgs { kube_proxy: args.kube_proxy.clone(), services: SERVICES.into(), policies: POLICIES.into(), rounds: args.rounds };
     let proxy = proxy::run(&proxy, dir, progress).await?;
+    let node = node::run(&NodeArgs { kubelet: args.kubelet.clone(), rounds: args.rounds, ..NodeArgs::DEFAULT }, dir, progress).await?;
     progress("three servers, fresh");
     let binary = super::current_exe()?;
     let mut config = ClusterConfig::new(dir.join("c"), binary);
@@ -128,7 +136,7 @@ pub async fn run(args: &Args, dir: &Path, progress: ProgressFn<'_>) -> Result<Re
     let measured = measure(args, &cluster, progress).await;
     cluster.down().await?;
     let (restarted_seconds, server_rss_bytes, worker_rss_bytes, failover_ms) = measured?;
-    Ok(Report { fresh_seconds, restarted_seconds, server_rss_bytes, worker_rss_bytes, failover_ms, api, dns, proxy, stores })
+    Ok(Report { fresh_seconds, restarted_seconds, server_rss_bytes, worker_rss_bytes, failover_ms, api, dns, proxy, node, stores })
 }
 
 type Measured = (f64, Vec<u64>, Vec<u64>, Vec<f64>);

@@ -1,0 +1,90 @@
+//! Runs upstream's kubelet on the worker, in the place of its agent.
+
+use std::fs::File;
+use std::path::Path;
+use std::process::Stdio;
+
+use anyhow::{Context, Result, bail};
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
+use kube::config::Kubeconfig;
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use serde_json::json;
+use tokio::process::{Child, Command};
+
+use super::Cluster;
+use super::pods::poll;
+
+/// The kubelet sets sysctls of the whole machine. This keeps it from doing so, and `KubeletInUserNamespace` lets it go on regardless.
+const SCRIPT: &str = r#"for dir in /proc/sys/vm /proc/sys/kernel; do mount --bind -o ro "$dir" "$dir"; done; exec "$@""#;
+
+/// A kubelet whose Node is Ready. It is killed on drop.
+pub(super) struct Kubelet {
+    /// The program that entered the worker's namespaces. The kubelet is its child.
+    parent: Child,
+    pid: u32,
+}
+
+impl Kubelet {
+    /// Starts `program` with its defaults, as far as the host allows. Its files go into `dir`.
+    pub async fn start(program: &Path, cluster: &Cluster, mut on_worker: Command, client: &kube::Client, dir: &Path) -> Result<Self> {
+        write_configuration(cluster, dir).with_context(|| format!("write the kubelet's configuration in {}", dir.display()))?;
+        let log = dir.join("log");
+        on_worker.args(["sh", "-ec", SCRIPT, "sh"]).arg(std::path::absolute(program)?);
+        for (flag, file) in [("--config", "config.json"), ("--kubeconfig", "kubeconfig"), ("--root-dir", "root"), ("--cert-dir", "pki")] {
+            on_worker.arg(flag).arg(dir.join(file));
+        }
+        on_worker.args(["--hostname-override", &cluster.node_name, "--node-ip", &cluster.node_address.to_string()]);
+        on_worker.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&log)?).process_group(0);
+        let mut kubelet = Self { parent: on_worker.spawn().with_context(|| format!("start {}", program.display()))?, pid: 0 };
+
+        let nodes = Api::<Node>::all(client.clone());
+        let is_ready = async || {
+            if kubelet.parent.try_wait()?.is_some() {
+                bail!("the kubelet exited; its log ends with: {}", std::fs::read_to_string(&log)?.lines().last().unwrap_or_default());
+            }
+            let status = nodes.get(&cluster.node_name).await?.status.unwrap_or_default();
+            let is_upstream = status.node_info.is_some_and(|info| !info.kubelet_version.contains("tricorn"));
+            Ok(is_upstream && status.conditions.iter().flatten().any(|one| one.type_ == "Ready" && one.status == "True"))
+        };
+        poll("the kubelet's Node to be Ready", is_ready).await?;
+        let parent = kubelet.parent.id().context("the kubelet exited")?;
+        let children = std::fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"))?;
+        kubelet.pid = children.trim().parse().context("find the kubelet's process")?;
+        Ok(kubelet)
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.pid
+    }
+}
+
+impl Drop for Kubelet {
+    fn drop(&mut self) {
+        if let Some(parent) = self.parent.id() {
+            let _ = killpg(Pid::from_raw(parent.cast_signed()), Signal::SIGKILL);
+        }
+    }
+}
+
+fn write_configuration(cluster: &Cluster, dir: &Path) -> Result<()> {
+    std::fs::create_dir_all(dir)?;
+    let mut kubeconfig = Kubeconfig::read_from(&cluster.kubeconfig)?;
+    for entry in kubeconfig.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()) {
+        entry.server = Some(cluster.server.clone());
+    }
+    tricorn_pki::files::write_private(&dir.join("kubeconfig"), &serde_json::to_string(&kubeconfig)?)?;
+    let config = json!({
+        "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
+        "containerRuntimeEndpoint": format!("unix://{}", cluster.runtime_socket.display()),
+        "cgroupRoot": cluster.cgroup_root,
+        // The paused agent still has 10250.
+        "port": 10251,
+        "failSwapOn": false, "failCgroupV1": false,
+        "featureGates": {"KubeletInUserNamespace": true},
+        // On a nearly full disk it would evict the pods, and remove their image.
+        "evictionHard": {"memory.available": "100Mi"}, "imageGCHighThresholdPercent": 100,
+    });
+    Ok(std::fs::write(dir.join("config.json"), config.to_string())?)
+}
