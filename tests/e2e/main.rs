@@ -9,6 +9,7 @@ mod conformance;
 mod etcd;
 mod kubectl;
 mod network;
+mod node;
 mod operator;
 mod released;
 mod workloads;

@@ -89,19 +89,6 @@ spec:
     volumeMounts: [{name: host, mountPath: /host}]
   volumes: [{name: host, hostPath: {path: HOST_PATH}}]
 ---
-# Counts its starts in a host file, and exits when the host creates the file `end`.
-apiVersion: v1
-kind: Pod
-metadata: {name: lasting}
-spec:
-  terminationGracePeriodSeconds: 0
-  containers:
-  - name: c
-    image: tricorn.local/busybox:1
-    command: [sh, -c, 'echo life >> /host/lives; until rm /host/end 2>/dev/null; do sleep 0.5; done']
-    volumeMounts: [{name: host, mountPath: /host}]
-  volumes: [{name: host, hostPath: {path: HOST_PATH}}]
----
 # A sidecar starts before the work, and stops after it.
 apiVersion: v1
 kind: Pod

@@ -78,8 +78,11 @@ impl TestCluster {
     ///
     /// # Panics
     /// As [`TestCluster::start`].
-    pub async fn on_own_disk() -> Option<Self> {
-        let change = |config: &mut ClusterConfig| (config.servers, config.workers, config.own_disks, config.restart) = (1, 1, true, true);
+    pub async fn on_own_disk(change: impl FnOnce(&mut ClusterConfig)) -> Option<Self> {
+        let change = |config: &mut ClusterConfig| {
+            (config.servers, config.workers, config.own_disks, config.restart) = (1, 1, true, true);
+            change(config);
+        };
         if can_mount() { Self::start(change).await } else { None }
     }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Event, Pod};
-use kube::api::{Api, EvictParams, Patch, PatchParams, WatchEvent, WatchParams};
+use kube::api::{Api, EvictParams, WatchEvent, WatchParams};
 use serde_json::{Value, json};
 use tricorn_e2e::{CommandOutput, TestCluster, run, until, within};
 use tricorn_pki::files::{load_or_create_key, read_identity, write_public};
@@ -49,7 +49,6 @@ async fn worker_runs_pods_with_every_feature() {
     owners(&cluster).await;
     accounts(&cluster).await;
     nodes(&cluster).await;
-    restart_without_servers(&cluster, &host).await;
     certificates(&cluster).await;
     // The worker has restarted twice, and would now reject this pod if it were new.
     until_object(&cluster, "pod admitted", |pod| {
@@ -63,7 +62,7 @@ async fn worker_runs_pods_with_every_feature() {
 /// The power is cut right after the images were unpacked, including the sandbox image.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_runs_its_pods_again_after_a_power_cut() {
-    let Some(cluster) = TestCluster::on_own_disk().await else { return };
+    let Some(cluster) = TestCluster::on_own_disk(|_| {}).await else { return };
     let diagnostics = cluster.dump_on_failure();
     cluster.apply(OWNER).await.ok();
     let runs = async || {
@@ -237,14 +236,15 @@ async fn start_errors(cluster: &TestCluster) {
 /// A new pod with a setting that the node cannot enforce fails, and says which.
 async fn admission(cluster: &TestCluster) {
     cluster.apply("apiVersion: node.k8s.io/v1\nkind: RuntimeClass\nmetadata: {name: plain}\nhandler: runc").await.ok();
-    for (name, field, value) in [("admitted", "runtimeClassName", json!("plain")), ("rejected", "hostUsers", json!(false))] {
+    let unsafe_sysctl = json!({"sysctls": [{"name": "net.core.somaxconn", "value": "1000"}]});
+    for (name, field, value) in [("admitted", "runtimeClassName", json!("plain")), ("rejected", "securityContext", unsafe_sysctl)] {
         let containers = json!([{"name": "c", "image": "tricorn.local/busybox:1", "command": ["sleep", "3600"]}]);
         let spec = json!({"terminationGracePeriodSeconds": 0, "containers": containers, field: value});
         cluster.apply(&json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}).to_string()).await.ok();
     }
     until_object(cluster, "pod rejected", |pod| pod["status"]["phase"] == "Failed").await;
-    cluster.until_output("get pod rejected", &["PodFeatureUnsupported"]).await;
-    cluster.until_output("get events --field-selector involvedObject.name=rejected", &["Warning", "spec.hostUsers"]).await;
+    cluster.until_output("get pod rejected", &["SysctlForbidden"]).await;
+    cluster.until_output("get events --field-selector involvedObject.name=rejected", &["Warning", "net.core.somaxconn"]).await;
     ready(cluster, "admitted").await;
     cluster.kubectl("delete runtimeclass plain").await.ok();
 }
@@ -281,10 +281,9 @@ async fn jobs(cluster: &TestCluster) {
     until_none(cluster, "pods -l batch.kubernetes.io/job-name").await;
 }
 
-/// Resizing a running pod is rejected. An eviction does not count as a failure of its Job.
+/// An eviction does not count as a failure of its Job.
 async fn disruptions(cluster: &TestCluster) {
-    let sleeper =
-        json!({"name": "c", "image": "tricorn.local/busybox:1", "command": ["sleep", "3600"], "resources": {"requests": {"cpu": "2m"}}});
+    let sleeper = json!({"name": "c", "image": "tricorn.local/busybox:1", "command": ["sleep", "3600"]});
     let pod = json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "containers": [sleeper]});
     let rule = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]});
     let spec = json!({"backoffLimit": 0, "podFailurePolicy": {"rules": [rule]}, "template": {"spec": pod}});
@@ -296,9 +295,6 @@ async fn disruptions(cluster: &TestCluster) {
     };
     let first = running_but("").await;
     let pods = Api::<Pod>::namespaced(cluster.client().await, "default");
-    let less = json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "1m"}}}]}});
-    let refusal = pods.patch_subresource("resize", &first, &PatchParams::default(), &Patch::Strategic(less)).await.unwrap_err();
-    assert!(refusal.to_string().contains("Pod running on node without support for resize"), "{refusal}");
     pods.evict(&first, &EvictParams::default()).await.unwrap();
     running_but(&first).await;
     let job = until_object(cluster, "job patient", |job| job["status"]["active"] == 1).await;
@@ -390,24 +386,6 @@ async fn nodes(cluster: &TestCluster) {
     as_node("label node w1 node-restriction.kubernetes.io/x=y").await.fails(1, &["Forbidden"]);
     as_node("create configmap x").await.fails(1, &["forbidden"]);
     as_node("delete node w1").await.fails(1, &["Forbidden"]);
-}
-
-/// A container that exits while no server is up is restarted, and the restart is reported later.
-async fn restart_without_servers(cluster: &TestCluster, host: &Path) {
-    ready(cluster, "lasting").await;
-    let lives = async |wanted: usize| {
-        until(&format!("run {wanted} of the container"), TIMEOUT, async || {
-            let lives = std::fs::read_to_string(host.join("lives")).unwrap_or_default();
-            if lives.lines().count() == wanted { Ok(()) } else { Err(lives) }
-        })
-        .await
-    };
-    lives(1).await;
-    tricorn_testbed::stop(cluster.file(), "s1", TIMEOUT).await.unwrap();
-    std::fs::write(host.join("end"), "").unwrap();
-    lives(2).await;
-    tricorn_testbed::start(cluster.file(), "s1").await.unwrap();
-    until_object(cluster, "pod lasting", |pod| container(pod, "c")["restartCount"] == 1).await;
 }
 
 /// A worker renews expiring certificates without a join token and without restarting its pods.
