@@ -53,7 +53,7 @@ impl Fixture {
 
     async fn set_up(&self, pod: &Pod) -> Result<MountedVolumes, String> {
         let warn = |reason: &str, message| self.events.lock().push(format!("{reason}: {message}"));
-        let objects = ObjectCache::new(&config, self.manager.client.clone());
+        let objects = ObjectCache::new(&crate::testing::config("/nonexistent".as_ref()), self.manager.client.clone());
         self.manager.set_up(pod, &objects, &DownwardValues::default(), &warn).await.map_err(|error| error.to_string())
     }
 
