@@ -147,7 +147,10 @@ impl Addresses {
     /// The pod that has `address`. Among statuses, the pod that is most likely to be running wins.
     pub fn endpoint(&self, address: IpAddr) -> Option<Endpoint> {
         let claimants = self.claims.get(&address)?.iter().filter_map(|uid| self.pods.get(uid));
-        let pod = claimants.max_by_key(|&pod| (pod.is_on(&self.node_name), !pod.info.is_terminating, &pod.info.created, &pod.info.uid))?;
+        // A static pod is attached under its own UID, while its mirror pod has the same address in its status.
+        let pod = claimants.max_by_key(|&pod| {
+            (pod.is_attached(), pod.is_on(&self.node_name), !pod.info.is_terminating, &pod.info.created, &pod.info.uid)
+        })?;
         Some(Endpoint {
             pod: pod.info.clone(),
             namespace_labels: self.namespace_labels(&pod.info.namespace),

@@ -91,6 +91,16 @@ fn a_sandboxs_address_wins_over_statuses() {
 }
 
 #[test]
+fn a_static_pod_keeps_its_address_when_its_mirror_pod_reports_it() {
+    let mut state = synced([], &[]);
+    state.attach(info(&pod("static", NODE, &[])), &[address("10.42.0.2")], None);
+    let mut mirror = pod("mirror", NODE, &["10.42.0.2"]);
+    mirror["metadata"]["creationTimestamp"] = json!("2026-01-01T00:00:00Z");
+    state.set_pod(info(&mirror));
+    assert_eq!(owner(&mut state, "10.42.0.2").unwrap(), "static");
+}
+
+#[test]
 fn an_older_version_of_a_pod_does_not_replace_a_newer_one() {
     let mut newer = pod("web", NODE, &[]);
     (newer["metadata"]["resourceVersion"], newer["metadata"]["labels"]) = (json!("5"), json!({"app": "db"}));
