@@ -1,28 +1,43 @@
-//! The pod manager: starts a worker for each pod of the node, and passes it the changes from the API and from the runtime.
+//! The pod manager: starts a worker for each pod of the node, and passes it the changes from its source and from the runtime.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+mod inventory;
+mod orphans;
+mod static_pods;
+
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::stream::BoxStream;
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
-use kube::runtime::watcher;
+use kube::runtime::watcher::{self, Event, watcher};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tricorn_client::retry_watch;
-use tricorn_proto::cri;
 
 use crate::context::Context;
+use crate::pod::spec;
 use crate::pod::worker::WorkerHandle;
-use crate::pod::{labels, spec};
 use crate::runtime::events::{self, RuntimeEvent};
+use crate::sources::mirror::is_mirror;
+use crate::sources::{is_static, is_static_uid};
+use inventory::Inventory;
 
 /// How often all containers and sandboxes are listed, in case events were lost.
 const RELIST_INTERVAL: Duration = Duration::from_secs(10);
 const EVENT_QUEUE_LENGTH: usize = 256;
+/// How long a starting kubelet waits for the API before it turns to its checkpoints.
+const FIRST_LIST_TIMEOUT: Duration = if cfg!(test) { Duration::from_millis(200) } else { Duration::from_secs(2) };
+/// How often the manager checks on a runtime or a worker that it is waiting for.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the admission of one listed pod may hold up the next.
+const ADMISSION_TIMEOUT: Duration = Duration::from_millis(100);
+const WORKER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The pods of the node by UID.
 pub type Pods = Arc<Mutex<HashMap<String, Arc<WorkerHandle>>>>;
@@ -38,195 +53,279 @@ pub fn find(pods: &Pods, namespace: &str, name: &str) -> Option<Arc<Pod>> {
     pods.lock().values().filter(|handle| is_named(&handle.pod())).min_by_key(|handle| handle.is_removed()).map(|handle| handle.pod())
 }
 
-/// Watches the API and the runtime, and owns the pod workers.
+/// Watches the sources of pods and the runtime, and owns the pod workers.
 pub struct PodManager {
     context: Arc<Context>,
-    pods: Pods,
     stop: CancellationToken,
-    /// Separate from `stop`, because with `stop_pods_on_shutdown` the workers must first terminate their pods.
+    /// Separate from `stop`, so that the other managers learn first that an ended worker no longer means an ended pod.
     workers_stop: CancellationToken,
-    /// The pod UID and the state of each container and sandbox at the last relist.
-    known: HashMap<String, (String, i32)>,
-    listed: HashSet<String>,
+    inventory: Inventory,
+    /// The list that the API is delivering.
+    listing: Vec<Arc<Pod>>,
+    /// What the previous kubelet ran, by UID, until the API has listed the pods.
+    checkpointed: HashMap<String, Arc<Pod>>,
     /// Pods that reappeared in the API, as after a second restore, while their workers were terminating them. They get new workers afterwards.
     reappeared: HashMap<String, Arc<Pod>>,
-    synced: bool,
+    /// Whether the end of a worker lets another start, or a mirror pod go.
+    awaits_worker: bool,
+    prefetches: JoinSet<()>,
 }
 
 impl PodManager {
     /// A manager without pods.
     pub fn new(context: Arc<Context>, stop: CancellationToken) -> Self {
-        let pods = context.pods.clone();
-        let (workers_stop, known, listed, reappeared) = Default::default();
-        Self { context, pods, stop, workers_stop, known, listed, reappeared, synced: false }
+        let (workers_stop, inventory, listing, reappeared, prefetches) = Default::default();
+        let checkpointed = context.sources.checkpointed_pods();
+        Self { context, stop, workers_stop, inventory, listing, checkpointed, reappeared, awaits_worker: false, prefetches }
     }
 
-    /// Runs until cancelled. Pods keep running afterwards, unless `stop_pods_on_shutdown` is set.
+    /// Runs until cancelled. Pods keep running afterwards.
     pub async fn run(mut self) {
-        let (sender, mut runtime_events) = mpsc::channel(EVENT_QUEUE_LENGTH);
-        let event_task = tokio::spawn(events::subscribe(self.context.clone(), sender, self.stop.clone()));
+        let (sender, runtime_events) = mpsc::channel(EVENT_QUEUE_LENGTH);
+        let (context, stop) = (self.context.clone(), self.stop.clone());
+        tokio::join!(events::subscribe(context, sender, stop.clone()), stop.run_until_cancelled(self.follow(runtime_events)));
+        self.context.sources.mark_unsynced();
+        self.workers_stop.cancel();
+        // The handles stay, so that a cleanup that is still in progress takes no pod for an orphan.
+        while self.handles().iter().any(|handle| !handle.is_finished()) {
+            sleep(WORKER_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn follow(&mut self, mut runtime_events: mpsc::Receiver<RuntimeEvent>) {
         let api: Api<Pod> = Api::all(self.context.client.clone());
         let selector = format!("spec.nodeName={}", self.context.config.node_name);
         let mut watch = retry_watch("pods", watcher(api, watcher::Config::default().fields(&selector)).boxed());
-        let mut relist_timer = tokio::time::interval(RELIST_INTERVAL);
+        let mut static_pods = self.context.sources.static_pods.subscribe();
+        let _ = static_pods.wait_for(Option::is_some).await;
+        self.start(&mut watch).await;
+        let [mut relist_timer, mut poll_timer] = [RELIST_INTERVAL, POLL_INTERVAL].map(interval);
+        poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        relist_timer.reset();
         loop {
             tokio::select! {
-                () = self.stop.cancelled() => break,
-                Some(event) = watch.next() => self.apply(event).await,
+                Some(event) = watch.next() => if let Some(listed) = self.apply(event) {
+                    self.apply_list(listed).await;
+                },
                 Some(event) = runtime_events.recv() => match event {
                     RuntimeEvent::Changed(id) => self.notify_worker(&id, WorkerHandle::wake).await,
                     RuntimeEvent::Exited(id) => self.notify_worker(&id, |handle| handle.container_exited(&id)).await,
                     RuntimeEvent::Interrupted => self.relist().await,
                 },
+                Ok(()) = static_pods.changed() => self.sync_static_pods(),
+                Some(_) = self.prefetches.join_next() => {}
+                _ = poll_timer.tick(), if self.awaits_worker => self.remove_finished_workers(),
                 _ = relist_timer.tick() => self.relist().await,
             }
         }
-        self.shut_down().await;
-        let _ = event_task.await;
     }
 
-    async fn shut_down(self) {
-        let handles: Vec<Arc<WorkerHandle>> = self.pods.lock().drain().map(|(_, handle)| handle).collect();
-        self.workers_stop.cancel();
-        for handle in handles {
-            if let Ok(handle) = Arc::try_unwrap(handle) {
-                handle.join().await;
+    /// Starts the first workers: from the API if it answers promptly, or else from the checkpoints.
+    async fn start(&mut self, watch: &mut BoxStream<'static, Event<Pod>>) {
+        while let Err(error) = self.inventory.relist(&self.context.cri).await {
+            tracing::debug!(%error, "failed to list containers and sandboxes; retrying");
+            sleep(POLL_INTERVAL).await;
+        }
+        let first_list = async {
+            loop {
+                if let Some(listed) = self.apply(watch.next().await?) {
+                    return Some(listed);
+                }
             }
+        };
+        let listed = timeout(FIRST_LIST_TIMEOUT, first_list).await.ok().flatten();
+        self.restore_resources(&self.wanted_static_pods());
+        if let Some(listed) = listed {
+            return self.apply_list(listed).await;
+        }
+        let can_go_on = |pod: &&Arc<Pod>| !is_static(pod) && !spec::is_terminal(pod) && self.inventory.has_ready_sandbox(spec::uid(pod));
+        let pods: Vec<Arc<Pod>> = self.checkpointed.values().filter(can_go_on).cloned().collect();
+        tracing::info!(pods = pods.len(), "no server has listed the pods yet; managing those that run from their checkpoints");
+        self.restore_resources(&pods);
+        self.sync_static_pods();
+        for pod in pods {
+            self.context.sources.set_unconfirmed(spec::uid(&pod), true);
+            self.start_worker(pod);
         }
     }
 
-    async fn apply(&mut self, event: watcher::Event<Pod>) {
+    /// Handles an event of the watch. Returns the pods when a list is complete.
+    fn apply(&mut self, event: Event<Pod>) -> Option<Vec<Arc<Pod>>> {
+        let trimmed = |mut pod: Pod| {
+            pod.metadata.managed_fields = None;
+            Arc::new(pod)
+        };
         match event {
-            watcher::Event::Init => self.listed.clear(),
-            watcher::Event::InitApply(pod) => {
-                self.listed.insert(spec::uid(&pod).to_owned());
-                self.update_pod(Arc::new(pod));
+            Event::Init => self.listing.clear(),
+            Event::InitApply(pod) => self.listing.push(trimmed(pod)),
+            Event::InitDone => return Some(std::mem::take(&mut self.listing)),
+            Event::Apply(pod) if is_mirror(&pod) => self.update_mirror(trimmed(pod)),
+            Event::Apply(pod) => self.update_pod(trimmed(pod)),
+            Event::Delete(pod) if is_mirror(&pod) => {
+                self.context.sources.mirrors.send_modify(|mirrors| mirrors.retain(|uid| uid != spec::uid(&pod)));
             }
-            watcher::Event::InitDone => {
-                let gone: Vec<Arc<WorkerHandle>> =
-                    self.pods.lock().iter().filter(|(uid, _)| !self.listed.contains(*uid)).map(|(_, handle)| handle.clone()).collect();
-                gone.iter().for_each(|handle| handle.mark_missing());
-                self.reappeared.retain(|uid, _| self.listed.contains(uid));
-                if !std::mem::replace(&mut self.synced, true) {
-                    self.relist().await;
-                    self.adopt_directories();
-                    self.context.sources.mark_synced();
-                }
-            }
-            watcher::Event::Apply(pod) => self.update_pod(Arc::new(pod)),
-            watcher::Event::Delete(pod) => {
+            Event::Delete(pod) => {
                 self.reappeared.remove(spec::uid(&pod));
                 if let Some(handle) = self.handle(spec::uid(&pod)) {
+                    self.context.sources.discard_checkpoint(spec::uid(&pod));
                     handle.mark_deleted();
                 }
+            }
+        }
+        None
+    }
+
+    async fn apply_list(&mut self, pods: Vec<Arc<Pod>>) {
+        let listed: HashSet<String> = pods.iter().map(|pod| spec::uid(pod).to_owned()).collect();
+        for handle in self.handles() {
+            let pod = handle.pod();
+            if !is_static_uid(spec::uid(&pod)) && !listed.contains(spec::uid(&pod)) {
+                self.context.sources.discard_checkpoint(spec::uid(&pod));
+                handle.mark_missing();
+            }
+        }
+        self.reappeared.retain(|uid, _| listed.contains(uid));
+        self.context.sources.mirrors.send_modify(|mirrors| mirrors.retain(|uid| listed.contains(uid)));
+        let (mirrors, mut pods): (Vec<_>, Vec<_>) = pods.into_iter().partition(|pod| is_mirror(pod));
+        mirrors.into_iter().for_each(|mirror| self.update_mirror(mirror));
+        self.restore_resources(&pods);
+        self.sync_static_pods();
+        let needs_admission = |pod: &Pod| {
+            let is_ending = spec::is_terminal(pod) || pod.metadata.deletion_timestamp.is_some();
+            !is_ending && self.handle(spec::uid(pod)).is_none() && !self.inventory.has_sandbox(spec::uid(pod))
+        };
+        pods.sort_by(|one, other| one.metadata.creation_timestamp.cmp(&other.metadata.creation_timestamp));
+        let (new, known): (Vec<_>, Vec<_>) = pods.into_iter().partition(|pod| needs_admission(pod));
+        known.into_iter().for_each(|pod| self.update_pod(pod));
+        for pod in new {
+            let handle = self.start_worker(pod);
+            // If not all of them fit, the older pods are to win.
+            let decided = async {
+                while !handle.is_active() && !spec::is_terminal(&handle.local_pod()) {
+                    sleep(WORKER_POLL_INTERVAL).await;
+                }
+            };
+            let _ = timeout(ADMISSION_TIMEOUT, decided).await;
+        }
+        if !self.context.sources.is_synced() {
+            self.adopt_orphans();
+            self.adopt_directories();
+            for uid in std::mem::take(&mut self.checkpointed).into_keys().filter(|uid| self.handle(uid).is_none()) {
+                self.context.sources.forget(&uid);
+            }
+            self.context.sources.mark_synced();
+        }
+    }
+
+    /// Accounts for the pods that ran before the kubelet started, so that no new pod is admitted in their place.
+    fn restore_resources(&self, pods: &[Arc<Pod>]) {
+        for pod in pods {
+            if self.handle(spec::uid(pod)).is_none() && !spec::is_terminal(pod) && self.inventory.has_sandbox(spec::uid(pod)) {
+                self.context.resources.restore(pod);
             }
         }
     }
 
     fn handle(&self, uid: &str) -> Option<Arc<WorkerHandle>> {
-        self.pods.lock().get(uid).cloned()
+        self.context.pods.lock().get(uid).cloned()
     }
 
+    fn handles(&self) -> Vec<Arc<WorkerHandle>> {
+        self.context.pods.lock().values().cloned().collect()
+    }
+
+    /// Passes a pod from the API to its worker.
     fn update_pod(&mut self, pod: Arc<Pod>) {
-        let uid = spec::uid(&pod).to_owned();
-        match self.handle(&uid) {
-            Some(handle) if !handle.is_removed() => handle.update(pod),
-            Some(_) => drop(self.reappeared.insert(uid, pod)),
-            None => {
-                let handle = WorkerHandle::start(self.context.clone(), pod, self.workers_stop.clone());
-                self.pods.lock().insert(uid, Arc::new(handle));
+        let (sources, uid) = (&self.context.sources, spec::uid(&pod));
+        let is_ending = spec::is_terminal(&pod) || pod.metadata.deletion_timestamp.is_some();
+        if is_ending {
+            sources.remove_checkpoint(uid);
+        }
+        match self.handle(uid) {
+            Some(handle) if !handle.is_removed() => {
+                // An ending pod stays unconfirmed, since its worker may be in the middle of a sync with the checkpoint's version.
+                if !is_ending {
+                    sources.set_unconfirmed(uid, false);
+                }
+                handle.update(pod.clone());
+                self.save_checkpoint(uid, handle);
+            }
+            Some(handle) if !handle.is_finished() => {
+                self.reappeared.insert(uid.to_owned(), pod.clone());
+                self.awaits_worker = true;
+            }
+            finished => {
+                if finished.is_some() {
+                    sources.forget(uid);
+                }
+                self.start_worker(pod);
             }
         }
+    }
+
+    fn start_worker(&mut self, pod: Arc<Pod>) -> Arc<WorkerHandle> {
+        let uid = spec::uid(&pod).to_owned();
+        // Locked first, so that whoever looks for the worker finds it as soon as it has created anything.
+        let mut pods = self.context.pods.lock();
+        let handle = Arc::new(WorkerHandle::start(self.context.clone(), pod.clone(), self.workers_stop.clone()));
+        pods.insert(uid.clone(), handle.clone());
+        drop(pods);
+        self.save_checkpoint(&uid, handle.clone());
+        if self.inventory.has_ready_sandbox(&uid) && !spec::is_terminal(&pod) {
+            let context = self.context.clone();
+            self.prefetches.spawn(async move { context.objects.prefetch(&pod).await });
+        }
+        handle
+    }
+
+    fn save_checkpoint(&self, uid: &str, handle: Arc<WorkerHandle>) {
+        let pod = move || Some(handle.local_pod()).filter(|pod| pod.spec.is_some() && !spec::is_terminal(pod));
+        self.context.sources.save_checkpoint(uid, pod);
     }
 
     /// Calls `notify` for the worker of the pod that owns the container or sandbox `id`.
     async fn notify_worker(&mut self, id: &str, notify: impl FnOnce(&WorkerHandle)) {
-        if !self.known.contains_key(id) {
-            self.relist().await;
-        }
-        let handle = self.known.get(id).and_then(|(uid, _)| self.handle(uid));
-        if let Some(handle) = handle {
+        if let Some(uid) = self.inventory.owner(&self.context.cri, id).await
+            && let Some(handle) = self.handle(&uid)
+        {
             notify(&handle);
+            self.save_checkpoint(&uid, handle);
         }
     }
 
-    /// Lists the runtime's containers and sandboxes, wakes the workers of pods that changed, and adopts pods that the API no longer has.
+    /// Lists the runtime's containers and sandboxes, wakes the workers of pods that changed, and adopts pods that no source has.
     async fn relist(&mut self) {
-        let current = match self.list_runtime().await {
-            Ok(current) => current,
-            Err(error) => {
-                tracing::debug!(%error, "failed to relist containers and sandboxes");
-                return;
-            }
-        };
-        let mut changed_pods: HashSet<&str> = HashSet::new();
-        for (id, (uid, state, _)) in &current {
-            if self.known.get(id).is_none_or(|(_, before)| before != state) {
-                changed_pods.insert(uid);
-            }
-        }
-        for (id, (uid, _)) in &self.known {
-            if !current.contains_key(id) {
-                changed_pods.insert(uid);
-            }
-        }
-        for handle in changed_pods.iter().filter_map(|uid| self.handle(uid)) {
-            handle.wake();
-        }
-        if self.synced {
-            for (uid, _, labels) in current.values() {
-                if self.handle(uid).is_none() {
-                    self.adopt_orphan(uid, labels);
+        match self.inventory.relist(&self.context.cri).await {
+            Ok(changed) => {
+                for (uid, handle) in changed.iter().filter_map(|uid| Some((uid, self.handle(uid)?))) {
+                    handle.wake();
+                    self.save_checkpoint(uid, handle);
                 }
             }
+            Err(error) => return tracing::debug!(%error, "failed to relist containers and sandboxes"),
         }
-        self.pods.lock().retain(|_, handle| !handle.is_finished());
+        if self.context.sources.is_synced() {
+            self.adopt_orphans();
+            // The Node authorizer denies the objects of a pod that has finished.
+            let pods = list(&self.context.pods);
+            let users: HashSet<&str> = pods.iter().filter(|pod| !spec::is_terminal(pod)).map(|pod| spec::uid(pod)).collect();
+            self.context.objects.evict_unused(|uid| users.contains(uid));
+        }
+        self.remove_finished_workers();
+    }
+
+    /// Removes the workers that have ended, and starts those that had to wait for them.
+    fn remove_finished_workers(&mut self) {
+        let finished: Vec<String> = self.context.pods.lock().extract_if(|_, handle| handle.is_finished()).map(|(uid, _)| uid).collect();
+        for uid in finished {
+            self.inventory.forget(&uid);
+            self.context.sources.forget(&uid);
+            if is_static_uid(&uid) {
+                self.context.sources.mirrors.send_modify(|mirrors| mirrors.remove_static_pod(&uid));
+            }
+        }
+        self.awaits_worker = false;
         std::mem::take(&mut self.reappeared).into_values().for_each(|pod| self.update_pod(pod));
-        let pods = self.pods.clone();
-        self.context.objects.evict_unused(|uid| pods.lock().contains_key(uid));
-        self.known = current.into_iter().map(|(id, (uid, state, _))| (id, (uid, state))).collect();
-    }
-
-    /// Adopts orphaned pod directories. The runtime does not know a pod that never had a sandbox, but it may still have Secrets mounted.
-    fn adopt_directories(&self) {
-        let entries = std::fs::read_dir(self.context.config.pods_dir()).into_iter().flatten().flatten();
-        let names =
-            entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).flat_map(|entry| entry.file_name().into_string());
-        let is_uid = |name: &String| name.len() == 36 && name.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
-        for uid in names.filter(|name| is_uid(name) && self.handle(name).is_none()) {
-            self.adopt_orphan(&uid, &HashMap::new());
-        }
-    }
-
-    /// Starts a worker that terminates a pod which was deleted while the kubelet was not running.
-    fn adopt_orphan(&self, uid: &str, labels: &HashMap<String, String>) {
-        let get = |key: &str| labels.get(key).cloned();
-        let pod = Pod {
-            metadata: ObjectMeta {
-                name: get(labels::POD_NAME),
-                namespace: get(labels::POD_NAMESPACE),
-                uid: Some(uid.to_owned()),
-                ..Default::default()
-            },
-            spec: None,
-            status: None,
-        };
-        tracing::info!(pod = spec::display(&pod), "terminating an orphaned pod");
-        let handle = WorkerHandle::start(self.context.clone(), Arc::new(pod), self.workers_stop.clone());
-        handle.mark_deleted();
-        self.pods.lock().insert(uid.to_owned(), Arc::new(handle));
-    }
-
-    /// Containers and sandboxes by id: pod UID, state, labels.
-    async fn list_runtime(&self) -> crate::Result<BTreeMap<String, (String, i32, HashMap<String, String>)>> {
-        let cri = &self.context.cri;
-        let containers = cri.list_containers("the node", cri::ListContainersRequest::default()).await?.containers;
-        let sandboxes = cri.list_pod_sandbox("the node", cri::ListPodSandboxRequest::default()).await?.items;
-        let containers = containers.into_iter().map(|container| (container.id, container.state, container.labels));
-        let sandboxes = sandboxes.into_iter().map(|sandbox| (sandbox.id, sandbox.state, sandbox.labels));
-        Ok(containers
-            .chain(sandboxes)
-            .filter_map(|(id, state, labels)| Some((id, (labels.get(labels::POD_UID)?.clone(), state, labels))))
-            .collect())
+        self.sync_static_pods();
     }
 }
