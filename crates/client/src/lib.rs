@@ -13,6 +13,7 @@ mod metadata;
 mod metrics;
 mod objects;
 mod panics;
+pub mod pod_resources;
 mod queue;
 mod reflector;
 mod remote;

@@ -3,7 +3,6 @@
 mod affinity_term;
 mod node_info;
 mod pod_info;
-mod resources;
 mod storage;
 mod store;
 
@@ -15,11 +14,11 @@ use k8s_openapi::api::core::v1::{Node, ReplicationController, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::ResourceExt;
 use tricorn_client::Key;
+pub(crate) use tricorn_client::pod_resources::Resources;
 
 pub(crate) use self::affinity_term::{AffinityTerm, NamespaceLabels, parse_selector};
 pub(crate) use self::node_info::NodeInfo;
 pub(crate) use self::pod_info::{PodInfo, SpreadConstraint};
-pub(crate) use self::resources::Resources;
 pub(crate) use self::storage::{Assumption, Storage, claim_of};
 pub(crate) use self::store::{Counts, Delta, Store};
 

@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
+use tricorn_client::pod_resources::{HostPort, scaled};
 
-use super::pod_info::HostPort;
-use super::resources::scaled;
 use super::{Counts, PodInfo, Resources};
 
 #[derive(Clone, Debug, Default)]

@@ -6,22 +6,10 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, Toleration, TopologySpreadConstraint, Volume, WeightedPodAffinityTerm};
 use kube::ResourceExt;
 use kube::core::Selector;
+use tricorn_client::pod_resources::{HostPort, host_ports, pod_non_zero_requests, pod_requests_with_status};
 use tricorn_client::{Key, volumes};
 
-use super::resources::{pod_non_zero_requests, pod_requests};
 use super::{AffinityTerm, Resources, parse_selector};
-
-/// A host port that a pod uses.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct HostPort {
-    pub(crate) address: String,
-    pub(crate) protocol: String,
-    pub(crate) port: i32,
-}
-
-impl HostPort {
-    pub(super) const ANY_ADDRESS: &str = "0.0.0.0";
-}
 
 /// One topology spread constraint.
 #[derive(Clone, Debug)]
@@ -76,7 +64,7 @@ impl PodInfo {
             key,
             claims,
             priority: pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0),
-            requests: pod_requests(&pod),
+            requests: pod_requests_with_status(&pod),
             non_zero_requests: pod_non_zero_requests(&pod),
             ports: host_ports(&pod),
             affinity: terms(&pod_affinity.required_during_scheduling_ignored_during_execution),
@@ -121,20 +109,6 @@ impl PodInfo {
     pub(crate) fn has_affinity(&self) -> bool {
         !(self.affinity.is_empty() && self.anti_affinity.is_empty() && self.preferred.is_empty())
     }
-}
-
-fn host_ports(pod: &Pod) -> Vec<HostPort> {
-    let Some(spec) = &pod.spec else { return Vec::new() };
-    let sidecars = spec.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));
-    let ports = spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten());
-    let taken = ports.filter_map(|port| {
-        Some(HostPort {
-            address: port.host_ip.clone().filter(|address| !address.is_empty()).unwrap_or_else(|| HostPort::ANY_ADDRESS.to_owned()),
-            protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()),
-            port: port.host_port.filter(|port| *port > 0)?,
-        })
-    });
-    taken.collect()
 }
 
 fn spread(pod: &Pod) -> Vec<SpreadConstraint> {

@@ -1,8 +1,9 @@
-//! Resource amounts as integers: millicores, bytes and counts.
+//! What a pod takes of a node: resources as integers (millicores, bytes and counts) and host ports.
+//! The scheduler and the kubelet must count these in the same way.
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
+use k8s_openapi::api::core::v1::{Container, Pod, PodStatus, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 /// The CPU that scoring assumes for a container without a request, in millicores.
@@ -10,18 +11,24 @@ const DEFAULT_MILLI_CPU: i64 = 100;
 /// The memory that scoring assumes for a container without a request, in bytes.
 const DEFAULT_MEMORY_BYTES: i64 = 200 * 1024 * 1024;
 
+type ResourceList = BTreeMap<String, Quantity>;
+
 /// Amounts of each resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Resources {
-    pub(crate) milli_cpu: i64,
-    pub(crate) memory: i64,
-    pub(crate) ephemeral: i64,
-    pub(crate) others: BTreeMap<String, i64>,
+pub struct Resources {
+    /// CPU in millicores.
+    pub milli_cpu: i64,
+    /// Memory in bytes.
+    pub memory: i64,
+    /// Ephemeral storage in bytes.
+    pub ephemeral: i64,
+    /// Huge pages and extended resources, by name.
+    pub others: BTreeMap<String, i64>,
 }
 
 impl Resources {
     /// From a list of quantities; "pods" is left out.
-    pub(crate) fn of(list: Option<&BTreeMap<String, Quantity>>) -> Self {
+    pub fn of(list: Option<&ResourceList>) -> Self {
         let mut all = Self::default();
         for (name, quantity) in list.into_iter().flatten() {
             match name.as_str() {
@@ -47,12 +54,13 @@ impl Resources {
         }
     }
 
-    pub(crate) fn add(&mut self, other: &Self) {
+    /// Adds each of the other's amounts.
+    pub fn add(&mut self, other: &Self) {
         self.combine(other, i64::saturating_add);
     }
 
     /// Subtracts one term of a sum. A sum that has saturated is computed again from the `remaining` terms.
-    pub(crate) fn subtract<'a>(&mut self, term: &Self, remaining: impl Iterator<Item = &'a Self>) {
+    pub fn subtract<'a>(&mut self, term: &Self, remaining: impl Iterator<Item = &'a Self>) {
         if [self.milli_cpu, self.memory, self.ephemeral].iter().chain(self.others.values()).any(|amount| *amount == i64::MAX) {
             *self = Self::default();
             remaining.for_each(|term| self.add(term));
@@ -63,13 +71,13 @@ impl Resources {
     }
 
     /// Raises each amount to at least the other's.
-    fn raise(&mut self, other: &Self) {
+    pub fn raise(&mut self, other: &Self) {
         self.combine(other, i64::max);
     }
 }
 
 /// The quantity times `scale`, rounded up. An unparsable quantity counts as 0, since validation rejects it.
-pub(crate) fn scaled(quantity: &Quantity, scale: i64) -> i64 {
+pub fn scaled(quantity: &Quantity, scale: i64) -> i64 {
     parse(&quantity.0, scale).unwrap_or(0)
 }
 
@@ -112,31 +120,82 @@ fn parse(text: &str, scale: i64) -> Option<i64> {
     Some(if negative { -value } else { value })
 }
 
-fn requests(resources: Option<&ResourceRequirements>) -> Resources {
-    Resources::of(resources.and_then(|resources| resources.requests.as_ref()))
+fn requests(resources: Option<&ResourceRequirements>) -> Option<&ResourceList> {
+    resources?.requests.as_ref()
 }
 
-/// The requests that a node must have capacity for.
-pub(crate) fn pod_requests(pod: &Pod) -> Resources {
-    total(pod, |container| requests(container.resources.as_ref()))
+/// Whether an init container keeps running beside the pod's containers.
+pub fn is_sidecar(container: &Container) -> bool {
+    container.restart_policy.as_deref() == Some("Always")
+}
+
+/// The requests in the pod's spec, with init containers, pod-level requests and overhead.
+pub fn pod_requests(pod: &Pod) -> Resources {
+    total(pod, None, &Resources::default())
+}
+
+/// The requests that the pod holds on its node. During a resize, these are the larger of the spec's and the status's.
+pub fn pod_requests_with_status(pod: &Pod) -> Resources {
+    total(pod, pod.status.as_ref(), &Resources::default())
 }
 
 /// The requests for scoring, where a container without a request counts with a small default.
-pub(crate) fn pod_non_zero_requests(pod: &Pod) -> Resources {
-    total(pod, |container| {
-        let named = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
-        let mut amounts = Resources::of(named);
-        if !named.is_some_and(|named| named.contains_key("cpu")) {
-            amounts.milli_cpu = DEFAULT_MILLI_CPU;
-        }
-        if !named.is_some_and(|named| named.contains_key("memory")) {
-            amounts.memory = DEFAULT_MEMORY_BYTES;
-        }
-        amounts
-    })
+pub fn pod_non_zero_requests(pod: &Pod) -> Resources {
+    total(pod, pod.status.as_ref(), &Resources { milli_cpu: DEFAULT_MILLI_CPU, memory: DEFAULT_MEMORY_BYTES, ..Resources::default() })
 }
 
-fn total(pod: &Pod, of_container: impl Fn(&Container) -> Resources) -> Resources {
+/// The largest amounts in `lists`. CPU and memory that none of them names are taken from `defaults`.
+fn largest(lists: &[Option<&ResourceList>], defaults: &Resources) -> Resources {
+    let mut amounts = Resources::default();
+    lists.iter().for_each(|list| amounts.raise(&Resources::of(*list)));
+    let is_named = |name: &str| lists.iter().flatten().any(|list| list.contains_key(name));
+    if !is_named("cpu") {
+        amounts.milli_cpu = defaults.milli_cpu;
+    }
+    if !is_named("memory") {
+        amounts.memory = defaults.memory;
+    }
+    amounts
+}
+
+fn total(pod: &Pod, status: Option<&PodStatus>, defaults: &Resources) -> Resources {
+    let mut conditions = status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let is_infeasible =
+        conditions.any(|condition| condition.type_ == "PodResizePending" && condition.reason.as_deref() == Some("Infeasible"));
+    let held =
+        |desired: Option<&ResourceRequirements>, actual: Option<&ResourceRequirements>, allocated: Option<&ResourceList>| match actual {
+            // The node will never grant an infeasible resize, so it holds nothing for it.
+            Some(_) if is_infeasible => largest(&[requests(actual), allocated], defaults),
+            Some(_) => largest(&[requests(desired), requests(actual), allocated], defaults),
+            None => largest(&[requests(desired)], defaults),
+        };
+    let Some(spec) = &pod.spec else { return Resources::default() };
+    let mut sum = containers_total(pod, |container| {
+        let mut statuses = status.iter().flat_map(|status| {
+            let sidecars = status.init_container_statuses.iter().filter(|_| is_sidecar(container));
+            status.container_statuses.iter().chain(sidecars).flatten()
+        });
+        let own = statuses.find(|own| own.name == container.name);
+        let (actual, allocated) = own.map(|own| (own.resources.as_ref(), own.allocated_resources.as_ref())).unwrap_or_default();
+        held(container.resources.as_ref(), actual, allocated)
+    });
+    if let Some(whole) = requests(spec.resources.as_ref()) {
+        let (actual, allocated) = status.map(|status| (status.resources.as_ref(), status.allocated_resources.as_ref())).unwrap_or_default();
+        let amounts = held(spec.resources.as_ref(), actual, allocated);
+        if whole.contains_key("cpu") {
+            sum.milli_cpu = amounts.milli_cpu;
+        }
+        if whole.contains_key("memory") {
+            sum.memory = amounts.memory;
+        }
+        sum.others.extend(amounts.others.into_iter().filter(|(name, _)| whole.contains_key(name)));
+    }
+    sum.add(&Resources::of(spec.overhead.as_ref()));
+    sum
+}
+
+/// The sum of `of_container` over containers and sidecars, or the peak during the init containers if that is higher.
+pub fn containers_total(pod: &Pod, of_container: impl Fn(&Container) -> Resources) -> Resources {
     let Some(spec) = &pod.spec else { return Resources::default() };
     let mut sum = Resources::default();
     spec.containers.iter().for_each(|container| sum.add(&of_container(container)));
@@ -144,10 +203,10 @@ fn total(pod: &Pod, of_container: impl Fn(&Container) -> Resources) -> Resources
     let mut sidecars = Resources::default();
     let mut peak = Resources::default();
     for container in spec.init_containers.iter().flatten() {
-        let own = of_container(container);
-        if container.restart_policy.as_deref() == Some("Always") {
-            sidecars.add(&own);
+        if is_sidecar(container) {
+            sidecars.add(&of_container(container));
         } else {
+            let own = of_container(container);
             // Extended resources that only the sidecars request are already covered by the sum.
             let others = own.others.keys().filter_map(|name| Some((name.clone(), *sidecars.others.get(name)?))).collect();
             let mut at_once = Resources { others, ..sidecars };
@@ -157,18 +216,44 @@ fn total(pod: &Pod, of_container: impl Fn(&Container) -> Resources) -> Resources
     }
     sum.add(&sidecars);
     sum.raise(&peak);
-    if let Some(whole) = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref()) {
-        let amounts = Resources::of(Some(whole));
-        if whole.contains_key("cpu") {
-            sum.milli_cpu = amounts.milli_cpu;
-        }
-        if whole.contains_key("memory") {
-            sum.memory = amounts.memory;
-        }
-        sum.others.extend(amounts.others);
-    }
-    sum.add(&Resources::of(spec.overhead.as_ref()));
     sum
+}
+
+/// A host port that a pod uses.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct HostPort {
+    /// The host's address, or [`Self::ANY_ADDRESS`].
+    pub address: String,
+    /// `TCP`, `UDP` or `SCTP`.
+    pub protocol: String,
+    /// The port number.
+    pub port: i32,
+}
+
+impl HostPort {
+    /// The address of a port that is open on all of the host's addresses.
+    pub const ANY_ADDRESS: &str = "0.0.0.0";
+
+    /// Whether two pods on one node cannot have these two ports.
+    pub fn conflicts_with(&self, other: &Self) -> bool {
+        let overlaps = self.address == other.address || self.address == Self::ANY_ADDRESS || other.address == Self::ANY_ADDRESS;
+        self.port == other.port && self.protocol == other.protocol && overlaps
+    }
+}
+
+/// The host ports of a pod's containers and sidecars.
+pub fn host_ports(pod: &Pod) -> Vec<HostPort> {
+    let Some(spec) = &pod.spec else { return Vec::new() };
+    let sidecars = spec.init_containers.iter().flatten().filter(|container| is_sidecar(container));
+    let ports = spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten());
+    let taken = ports.filter_map(|port| {
+        Some(HostPort {
+            address: port.host_ip.clone().filter(|address| !address.is_empty()).unwrap_or_else(|| HostPort::ANY_ADDRESS.to_owned()),
+            protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()),
+            port: port.host_port.filter(|port| *port > 0)?,
+        })
+    });
+    taken.collect()
 }
 
 #[cfg(test)]
@@ -211,6 +296,23 @@ mod tests {
             }}))
             .unwrap();
             assert_eq!(pod_requests(&pod).milli_cpu, expected, "{init}");
+        }
+    }
+
+    #[test]
+    fn a_resized_pod_holds_the_largest_of_desired_allocated_and_actual_unless_that_is_infeasible() {
+        for (desired, allocated, actual, reason, expected) in
+            [("1", "1", "2", "", 2000), ("1", "3", "2", "", 3000), ("4", "2", "2", "Deferred", 4000), ("4", "2", "2", "Infeasible", 2000)]
+        {
+            let pod: Pod = serde_json::from_value(json!({"metadata": {},
+                "spec": {"containers": [{"name": "a", "resources": {"requests": {"cpu": desired}}}]},
+                "status": {"conditions": [{"type": "PodResizePending", "status": "True", "reason": reason}], "containerStatuses": [
+                    {"name": "a", "allocatedResources": {"cpu": allocated}, "resources": {"requests": {"cpu": actual}}},
+                ]},
+            }))
+            .unwrap();
+            assert_eq!(pod_requests_with_status(&pod).milli_cpu, expected, "{desired} {allocated} {actual} {reason}");
+            assert_eq!(pod_requests(&pod).milli_cpu, scaled(&Quantity(desired.into()), 1000));
         }
     }
 
