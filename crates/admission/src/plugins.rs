@@ -13,6 +13,7 @@ mod namespace_lifecycle;
 mod node_restriction;
 mod owner_references;
 mod pod_node_selector;
+mod pod_resize;
 mod pod_security;
 mod pod_topology_labels;
 mod priority;
@@ -36,6 +37,7 @@ pub use namespace_lifecycle::NamespaceLifecycle;
 pub use node_restriction::NodeRestriction;
 pub use owner_references::OwnerReferencesPermissionEnforcement;
 pub use pod_node_selector::PodNodeSelector;
+pub use pod_resize::{NodeDeclaredFeatureValidator, PodResizeValidator};
 pub use pod_security::PodSecurity;
 pub use pod_topology_labels::PodTopologyLabels;
 pub use priority::Priority;
@@ -75,5 +77,7 @@ pub(crate) fn all() -> Vec<Box<dyn Plugin>> {
         Box::new(DefaultIngressClass),
         Box::new(DenyServiceExternalIps),
         Box::new(PodTopologyLabels),
+        Box::new(NodeDeclaredFeatureValidator),
+        Box::new(PodResizeValidator),
     ]
 }

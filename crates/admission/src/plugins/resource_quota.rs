@@ -169,17 +169,12 @@ fn check(request: &AdmissionAttributes<'_>, quota: &Value, requested: &ResourceL
     {
         return Err(request.forbidden(format!("failed quota: {}: {missing}", name(quota))));
     }
-    let mut limited: ResourceList =
-        requested.iter().filter(|(name, amount)| hard.contains_key(*name) && !amount.is_zero()).map(|(n, a)| (n.clone(), *a)).collect();
-    if request.subresource == "resize"
-        && request.old_object().pointer("/spec/nodeName").is_some()
-        && limited.values().any(|delta| *delta < Quantity::ZERO)
-    {
-        // The running containers would keep resources that the quota then grants to other pods.
-        return Err(request.forbidden(format!("failed quota: {}: making a pod on a node smaller is not implemented", name(quota))));
-    }
     // Only the controller lowers the usage, because its count may already exclude this object.
-    limited.retain(|_, delta| *delta > Quantity::ZERO);
+    let limited: ResourceList = requested
+        .iter()
+        .filter(|(name, delta)| hard.contains_key(*name) && **delta > Quantity::ZERO)
+        .map(|(n, a)| (n.clone(), *a))
+        .collect();
     if limited.is_empty() {
         return Ok(None);
     }

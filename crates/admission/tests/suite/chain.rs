@@ -39,6 +39,8 @@ fn plugins_run_in_the_order_of_kube_apiserver() {
         "CertificateSubjectRestriction",
         "DefaultIngressClass",
         "PodTopologyLabels",
+        "NodeDeclaredFeatureValidator",
+        "PodResizeValidator",
         "ResourceQuota",
     ];
     assert_eq!(Chain::builtin().names(), order);
@@ -327,6 +329,30 @@ fn quotas_are_charged_and_enforced() {
 }
 
 #[test]
+fn a_resize_must_suit_the_node_of_its_pod() {
+    let cluster = FakeCluster::new();
+    let status = json!({"allocatable": {"cpu": "2"}, "declaredFeatures": ["InPlacePodLevelResourcesVerticalScaling"]});
+    cluster.put("", "nodes", json!({"metadata": {"name": "w1"}, "status": status}));
+    let resize = |node: &str, place: &str, cpu: &str| {
+        let mut old = pod("p");
+        (old["spec"]["nodeName"], old["spec"]["initContainers"]) = (node.into(), json!([{"name": "i"}]));
+        let mut new = old.clone();
+        new.pointer_mut(place).unwrap()["resources"] = json!({"requests": {"cpu": cpu}});
+        admit(&cluster, TestRequest::update("", "pods", "resize", old, new)).err()
+    };
+    for (node, place, cpu) in [("w1", "/spec/containers/0", "2"), ("w1", "/spec", "1"), ("", "/spec/initContainers/0", "9")] {
+        assert!(resize(node, place, cpu).is_none(), "{place}");
+    }
+    let too_large = resize("w1", "/spec/containers/0", "2001m").unwrap();
+    assert!(too_large.message().ends_with("node didn't have enough allocatable resources: cpu, requested: 2001, allocatable: 2000"));
+    assert_eq!((too_large.code(), too_large.details().unwrap().causes[0].reason.as_str()), (403, "NodeCapacity"));
+    assert!(
+        resize("w1", "/spec/initContainers/0", "1").unwrap().message().contains("features InPlacePodVerticalScalingInitContainers which")
+    );
+    assert!(resize("gone", "/spec", "1").unwrap().message().ends_with("node \"gone\" not found"));
+}
+
+#[test]
 fn updates_cannot_bypass_a_quota() {
     let cluster = FakeCluster::new();
     let quota = |name: &str, scope: &str, hard: Value| {
@@ -343,14 +369,8 @@ fn updates_cannot_bypass_a_quota() {
     };
     let ends = TestRequest::update("", "pods", "", with("2", "hostname", "h".into()), with("2", "activeDeadlineSeconds", 9.into()));
     assert!(rejection_message(&cluster, ends).contains("exceeded quota: brief, requested: pods=1"));
-    let shrinks = |field| {
-        rejection_or_empty(
-            &cluster,
-            TestRequest::update("", "pods", "resize", with("2", field, "w1".into()), with("1", field, "w1".into())),
-        )
-    };
-    assert!(shrinks("nodeName").ends_with("not implemented"));
-    assert_eq!(shrinks("hostname"), "");
+    let shrinks = TestRequest::update("", "pods", "resize", with("2", "hostname", "h".into()), with("1", "hostname", "h".into()));
+    assert_eq!(rejection_or_empty(&cluster, shrinks), "");
     assert_eq!(cluster.read("", "resourcequotas", "a", "lasting").unwrap()["status"]["used"], json!({"requests.cpu": "2"}));
 }
 

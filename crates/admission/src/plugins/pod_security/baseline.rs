@@ -53,7 +53,7 @@ pub(super) fn check(pod: &Pod<'_>) -> impl Iterator<Item = Violation> {
         (host_ports, true),
         (host_probes, policy.since(34)),
         (privileged, true),
-        (proc_mount, true),
+        (proc_mount, !policy.restricts_since(35) && !pod.is_relaxed_by_user_namespace()),
         (selinux, true),
         (seccomp_annotations, !policy.since(19)),
         (seccomp, policy.since(19) && !policy.restricts_since(19)),
@@ -169,7 +169,7 @@ fn privileged(pod: &Pod<'_>) -> Option<Violation> {
     violation("privileged", format!("{} must not set securityContext.privileged=true", containers(&bad)))
 }
 
-fn proc_mount(pod: &Pod<'_>) -> Option<Violation> {
+pub(super) fn proc_mount(pod: &Pod<'_>) -> Option<Violation> {
     let mount = |c: &Value| security(c, "/procMount").and_then(Value::as_str).filter(|m| *m != "Default").map(str::to_owned);
     let bad = pod.bad_containers(|c| mount(c).is_some());
     if bad.is_empty() {

@@ -69,6 +69,11 @@ impl<'a> Pod<'a> {
         self.spec.get("volumes").and_then(Value::as_array).into_iter().flatten()
     }
 
+    /// Whether root in the pod is an unprivileged user of the host, which the standards take into account since 1.35.
+    pub(super) fn is_relaxed_by_user_namespace(&self) -> bool {
+        self.policy.since(35) && self.spec.get("hostUsers").and_then(Value::as_bool) == Some(false)
+    }
+
     pub(super) fn is_windows(&self) -> bool {
         self.spec.get("os").and_then(|os| os.get("name")).and_then(Value::as_str) == Some("windows")
     }

@@ -9,17 +9,16 @@ const VOLUME_KINDS: &[&str] =
     &["configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "image", "persistentVolumeClaim", "projected", "secret"];
 
 /// Returns the violations in the order in which they are reported.
-///
-/// Since 1.35, Kubernetes lets a pod with `hostUsers: false` run as root and unmask /proc. Tricorn does not, because its kubelet creates no user
-/// namespaces.
 pub(super) fn check(pod: &Pod<'_>) -> impl Iterator<Item = Violation> {
     let as_linux = !(pod.is_windows() && pod.policy.since(25));
-    let rules: [(Rule, u32, bool); 6] = [
+    let has_host_users = !pod.is_relaxed_by_user_namespace();
+    let rules: [(Rule, u32, bool); 7] = [
         (allow_privilege_escalation, 8, as_linux),
         (capabilities, 22, as_linux),
+        (baseline::proc_mount, 35, true),
         (restricted_volumes, 0, true),
-        (run_as_non_root, 0, true),
-        (run_as_user, 23, true),
+        (run_as_non_root, 0, has_host_users),
+        (run_as_user, 23, has_host_users),
         (seccomp, 19, as_linux),
     ];
     rules

@@ -58,8 +58,19 @@ fn an_unknown_level_is_the_strictest() {
 }
 
 #[test]
-fn host_users_false_does_not_relax_the_rules() {
-    let spec = json!({"hostUsers": false, "containers": [{"name": "c", "securityContext": {"runAsUser": 0, "procMount": "Unmasked"}}]});
-    assert!(message(spec.clone(), Level::Baseline).unwrap().starts_with("procMount"));
-    assert!(message(spec, Level::Restricted).unwrap().contains("runAsUser=0"));
+fn a_user_namespace_allows_root_and_at_the_baseline_level_an_unmasked_proc() {
+    let containers = json!([{"name": "c", "securityContext": {"runAsUser": 0, "procMount": "Unmasked"}}]);
+    for (host_users, level, minor, expected) in [
+        (false, Level::Baseline, None, [0, 0, 0]),
+        (false, Level::Restricted, Some(35), [1, 0, 0]),
+        (false, Level::Baseline, Some(34), [1, 0, 0]),
+        (false, Level::Restricted, Some(34), [1, 1, 1]),
+        (true, Level::Baseline, None, [1, 0, 0]),
+        (true, Level::Restricted, None, [1, 1, 1]),
+    ] {
+        let pod = json!({"spec": {"hostUsers": host_users, "containers": containers}});
+        let message = describe_violations(&pod, "", Policy { level, minor }).unwrap_or_default();
+        let counts = ["procMount (", "runAsUser=0 (", "runAsNonRoot != true ("].map(|reason| message.matches(reason).count());
+        assert_eq!(counts, expected, "{host_users} {level:?} {minor:?}: {message}");
+    }
 }
