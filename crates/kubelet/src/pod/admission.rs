@@ -1,206 +1,150 @@
 //! Kubelet admission: a new pod with a setting that the node cannot enforce is rejected, so that it never runs without that setting.
 
-use std::path::Path;
+mod features;
+#[cfg(test)]
+mod schema_tests;
+mod sysctl;
+#[cfg(test)]
+mod tests;
 
-use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements, SELinuxOptions};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements, SELinuxOptions, Volume};
+use tricorn_proto::cri::RuntimeHandlerFeatures;
+
+pub use features::NodeFeatures;
 
 use super::observed::Waiting;
-use super::{security, spec};
+use super::{security, spec, user_namespace};
+use crate::context::Context;
 
 /// How the status message of a rejected pod starts.
 pub const REJECTED: &str = "Pod was rejected: ";
 const UNSUPPORTED: &str = "PodFeatureUnsupported";
-/// The only runtime handler in containerd's configuration.
-const RUNTIME_HANDLER: &str = "runc";
 
-/// Sysctls that cannot affect other pods or the node.
-const SAFE_SYSCTLS: [&str; 12] = [
-    "kernel.shm_rmid_forced",
-    "net.ipv4.ip_local_port_range",
-    "net.ipv4.ip_local_reserved_ports",
-    "net.ipv4.ip_unprivileged_port_start",
-    "net.ipv4.ping_group_range",
-    "net.ipv4.tcp_fin_timeout",
-    "net.ipv4.tcp_keepalive_intvl",
-    "net.ipv4.tcp_keepalive_probes",
-    "net.ipv4.tcp_keepalive_time",
-    "net.ipv4.tcp_rmem",
-    "net.ipv4.tcp_syncookies",
-    "net.ipv4.tcp_wmem",
+/// The volume types that can be named in a pod's spec.
+const VOLUME_TYPES: [&str; 11] = [
+    "configMap",
+    "csi",
+    "downwardAPI",
+    "emptyDir",
+    "ephemeral",
+    "hostPath",
+    "image",
+    "nfs",
+    "persistentVolumeClaim",
+    "projected",
+    "secret",
 ];
-
-/// What the node offers to pods.
-#[derive(Debug, Clone, Default)]
-pub struct NodeFeatures {
-    /// containerd can apply AppArmor profiles.
-    pub apparmor: bool,
-    /// SELinux is enabled. Where it is not, a pod's SELinux options mean nothing.
-    pub selinux: bool,
-    /// Names, or prefixes that end in `*`.
-    pub allowed_unsafe_sysctls: Vec<String>,
-}
-
-impl NodeFeatures {
-    /// Inspects the host. If containerd disagrees about AppArmor, it refuses to create a container that has a profile.
-    pub fn detect(config: &crate::KubeletConfig, _runtime: &crate::runtime::RuntimeInfo) -> Self {
-        let allowed_unsafe_sysctls = &config.allowed_unsafe_sysctls;
-        let is_enabled = std::fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|value| value.starts_with(b"Y"));
-        Self {
-            apparmor: is_enabled && ["/sys/kernel/security/apparmor", "/sbin/apparmor_parser"].iter().all(|path| Path::new(path).exists()),
-            selinux: Path::new("/sys/fs/selinux/enforce").exists(),
-            allowed_unsafe_sysctls: allowed_unsafe_sysctls.iter().map(|pattern| security::dotted_sysctl(pattern)).collect(),
-        }
-    }
-
-    /// The names for the Node's `status.declaredFeatures`.
-    pub fn declared(&self) -> Vec<String> {
-        Vec::new() // SKELETON
-    }
-
-    fn allows_sysctl(&self, name: &str) -> bool {
-        let matches = |pattern: &String| pattern.strip_suffix('*').map_or(name == pattern, |prefix| name.starts_with(prefix));
-        SAFE_SYSCTLS.contains(&name) || self.allowed_unsafe_sysctls.iter().any(matches)
-    }
-
-    fn ignores_selinux(&self, options: Option<&SELinuxOptions>) -> bool {
-        self.selinux && options.is_some_and(|options| *options != SELinuxOptions::default())
-    }
-}
 
 fn require(holds: bool, reason: &str, message: impl Into<String>) -> Result<(), Waiting> {
     if holds { Ok(()) } else { Err(Waiting { reason: reason.into(), message: message.into() }) }
 }
 
+/// Refuses a setting that no node has.
 fn unsupported(is_set: bool, setting: &str) -> Result<(), Waiting> {
-    require(!is_set, UNSUPPORTED, format!("{setting} is not supported on this node"))
+    require(!is_set, UNSUPPORTED, format!("{setting} is not supported"))
 }
 
-fn has_huge_pages(resources: Option<&ResourceRequirements>) -> bool {
-    let mut limits = resources.into_iter().flat_map(|resources| resources.limits.iter().flatten());
-    limits.any(|(name, amount)| name.starts_with("hugepages-") && super::resources::whole(amount) > 0)
+/// Refuses a setting that takes another runtime or kernel.
+fn needs(is_set: bool, is_available: bool, setting: &str, requirement: &str) -> Result<(), Waiting> {
+    require(!is_set || is_available, UNSUPPORTED, format!("{setting} is not supported on this node: it needs {requirement}"))
 }
 
 /// Checks that the node can enforce every setting of a new pod. The outer error is temporary: the check must be repeated.
-pub async fn check(context: &crate::context::Context, pod: &Pod) -> crate::Result<Result<(), Waiting>> {
-    let mut handler = None;
-    if let Some(name) = spec::runtime_class(pod) {
-        let class = kube::Api::<k8s_openapi::api::node::v1::RuntimeClass>::all(context.client.clone()).get_opt(name).await;
-        handler = class.map_err(crate::Error::api("get", format!("RuntimeClass {name}")))?.map(|class| class.handler);
-    }
-    Ok(check_pod(pod, handler.as_deref(), &context.features))
+///
+/// A pod with a RuntimeClass passes if any handler could run it. Its own is checked when the sandbox is created, so that a missing class or
+/// handler leaves it Pending, as upstream does.
+pub async fn check(context: &Context, pod: &Pod) -> crate::Result<Result<(), Waiting>> {
+    let node = &context.features;
+    let handler = if spec::runtime_class(pod).is_some() { node.any_handler() } else { node.handler("") };
+    Ok(check_pod(pod, handler, node))
 }
 
-/// Checks a new pod. `handler` is that of its RuntimeClass, if it names one that exists.
-pub fn check_pod(pod: &Pod, handler: Option<&str>, node: &NodeFeatures) -> Result<(), Waiting> {
+/// Checks a pod, except for its ephemeral containers. `handler` is what its runtime handler can do.
+pub fn check_pod(pod: &Pod, handler: RuntimeHandlerFeatures, node: &NodeFeatures) -> Result<(), Waiting> {
     let Some(pod_spec) = &pod.spec else { return Ok(()) };
-    // PodSecurity skips checks for a pod of another OS, on the assumption that no Linux kubelet runs it.
-    let is_linux = pod_spec.os.as_ref().is_none_or(|os| os.name == "linux");
-    require(is_linux, "PodOSNotSupported", "Failed to admit pod as the OS field doesn't match node OS")?;
-    unsupported(pod_spec.host_users == Some(false), "spec.hostUsers: false")?;
+    check_os(pod, pod_spec)?;
+    let has_user_namespace = user_namespace::is_requested(pod);
+    needs(has_user_namespace, handler.user_namespaces, "spec.hostUsers: false", "containerd 2.0, runc 1.2 and Linux 6.3, or later")?;
+    unsupported(has_user_namespace && spec::host_network(pod), "spec.hostUsers: false with spec.hostNetwork")?;
     unsupported(pod_spec.resource_claims.as_ref().is_some_and(|claims| !claims.is_empty()), "spec.resourceClaims")?;
-    unsupported(has_huge_pages(pod_spec.resources.as_ref()), "spec.resources.limits.hugepages-*")?;
-    if let Some(class) = spec::runtime_class(pod) {
-        let cause =
-            handler.map_or("does not exist".into(), |name| format!("has the handler {name:?}, and this node has only {RUNTIME_HANDLER:?}"));
-        require(handler == Some(RUNTIME_HANDLER), UNSUPPORTED, format!("spec.runtimeClassName: RuntimeClass {class:?} {cause}"))?;
-    }
+    unsupported(has_claims(pod_spec.resources.as_ref()), "spec.resources.claims")?;
     if let Some(context) = &pod_spec.security_context {
-        let is_strict = context.supplemental_groups_policy.as_deref() == Some("Strict");
         require(
-            !is_strict,
+            node.supplemental_groups_policy || context.supplemental_groups_policy.as_deref() != Some("Strict"),
             "SupplementalGroupsPolicyNotSupported",
-            "spec.securityContext.supplementalGroupsPolicy: Strict is not supported on this node",
+            "SupplementalGroupsPolicy=Strict is not supported in this node: spec.securityContext.supplementalGroupsPolicy needs containerd 2.0 \
+             or later",
         )?;
-        unsupported(node.ignores_selinux(context.se_linux_options.as_ref()), "spec.securityContext.seLinuxOptions")?;
+        check_selinux(context.se_linux_options.as_ref(), "spec", node)?;
         for name in context.sysctls.iter().flatten().map(|sysctl| security::dotted_sysctl(&sysctl.name)) {
-            let message =
-                format!("forbidden sysctl: {name:?} in spec.securityContext.sysctls is not in the agent's --allowed-unsafe-sysctls");
-            require(node.allows_sysctl(&name), "SysctlForbidden", message)?;
+            sysctl::check(&name, pod_spec, &node.allowed_unsafe_sysctls).map_err(|cause| Waiting {
+                reason: "SysctlForbidden".into(),
+                message: format!("forbidden sysctl: {name:?} in spec.securityContext.sysctls {cause}"),
+            })?;
         }
     }
-    pod_spec.init_containers.iter().flatten().chain(&pod_spec.containers).try_for_each(|container| check_container(pod, container, node))
+    let mut containers = pod_spec.init_containers.iter().flatten().chain(&pod_spec.containers);
+    containers.try_for_each(|container| check_container(pod, container, handler, node))
 }
 
-/// Checks one container. An ephemeral container is checked when it is added, and does not fail its pod.
-pub fn check_container(pod: &Pod, container: &Container, node: &NodeFeatures) -> Result<(), Waiting> {
+/// PodSecurity skips checks for a pod of another OS, on the assumption that no Linux kubelet runs it.
+fn check_os(pod: &Pod, pod_spec: &PodSpec) -> Result<(), Waiting> {
+    let label = pod.metadata.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/os"));
+    require(
+        label.is_none_or(|os| os == "linux"),
+        "PodOSSelectorNodeLabelDoesNotMatch",
+        "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label",
+    )?;
+    let is_linux = pod_spec.os.as_ref().is_none_or(|os| os.name == "linux");
+    require(is_linux, "PodOSNotSupported", "Failed to admit pod as the OS field doesn't match node OS")
+}
+
+/// Checks one container and its volumes. An ephemeral container is checked when it is added, and does not fail its pod.
+pub fn check_container(pod: &Pod, container: &Container, handler: RuntimeHandlerFeatures, node: &NodeFeatures) -> Result<(), Waiting> {
     let path = spec::reference(pod, Some(&container.name)).field_path.unwrap_or_default();
-    let unsupported = |is_set: bool, setting: &str| unsupported(is_set, &format!("{path}.{setting}"));
     if let Some(context) = &container.security_context {
-        unsupported(context.proc_mount.as_deref() == Some("Unmasked"), "securityContext.procMount: Unmasked")?;
-        unsupported(node.ignores_selinux(context.se_linux_options.as_ref()), "securityContext.seLinuxOptions")?;
+        let is_unmasked_on_host = context.proc_mount.as_deref() == Some("Unmasked") && !user_namespace::is_requested(pod);
+        unsupported(is_unmasked_on_host, &format!("{path}.securityContext.procMount: Unmasked without spec.hostUsers: false"))?;
+        check_selinux(context.se_linux_options.as_ref(), &path, node)?;
     }
     let is_confined = security::apparmor_profile(pod, container).is_some_and(|profile| profile.type_ != "Unconfined");
     let message = format!("Cannot enforce AppArmor: {path} has an appArmorProfile, and AppArmor is not enabled on the host");
     require(node.apparmor || !is_confined, "AppArmor", message)?;
-    let is_recursive = container.volume_mounts.iter().flatten().any(|mount| mount.recursive_read_only.as_deref() == Some("Enabled"));
-    unsupported(is_recursive, "volumeMounts.recursiveReadOnly: Enabled")?;
-    let restarts_all = container.restart_policy_rules.iter().flatten().any(|rule| rule.action == "RestartAllContainers");
-    unsupported(restarts_all, "restartPolicyRules.action: RestartAllContainers")?;
-    let mut sources = container.env.iter().flatten().filter_map(|variable| variable.value_from.as_ref());
-    unsupported(sources.any(|source| source.file_key_ref.is_some()), "env.valueFrom.fileKeyRef")?;
-    unsupported(has_huge_pages(container.resources.as_ref()), "resources.limits.hugepages-*")
+    unsupported(has_claims(container.resources.as_ref()), &format!("{path}.resources.claims"))?;
+    let mounts = || container.volume_mounts.iter().flatten();
+    needs(
+        mounts().any(|mount| mount.recursive_read_only.as_deref() == Some("Enabled")),
+        handler.recursive_read_only_mounts,
+        &format!("{path}.volumeMounts.recursiveReadOnly: Enabled"),
+        "containerd 2.0, runc 1.1 and Linux 5.12, or later",
+    )?;
+    // As upstream, a volume that no container uses is never set up, so its type does not matter.
+    let devices = || container.volume_devices.iter().flatten();
+    let is_used = |name: &str| mounts().any(|mount| mount.name == name) || devices().any(|device| device.name == name);
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.filter(|volume| is_used(&volume.name)).try_for_each(|volume| check_volume(volume, node))
 }
 
-#[cfg(test)]
-mod tests {
-    use serde_json::{Value, json};
-
-    use super::*;
-
-    fn check(spec: &Value, node: &NodeFeatures) -> Result<(), Waiting> {
-        let annotations = json!({"container.apparmor.security.beta.kubernetes.io/annotated": "localhost/own"});
-        let pod: Pod = serde_json::from_value(json!({"metadata": {"annotations": annotations}, "spec": spec})).unwrap();
-        check_pod(&pod, spec::runtime_class(&pod).and_then(|class| class.strip_prefix("with-")), node)
+fn check_volume(volume: &Volume, node: &NodeFeatures) -> Result<(), Waiting> {
+    let path = format!("spec.volumes{{{}}}", volume.name);
+    let fields = serde_json::to_value(volume).unwrap_or_default();
+    for field in fields.as_object().into_iter().flat_map(|fields| fields.keys()).filter(|field| *field != "name") {
+        let message = format!("{path}.{field} is not a supported volume type; use a CSI driver");
+        require(VOLUME_TYPES.contains(&field.as_str()), UNSUPPORTED, message)?;
     }
-
-    fn of_pod(context: &Value) -> Value {
-        json!({"securityContext": context, "containers": [{"name": "c"}]})
+    for source in volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten()) {
+        unsupported(source.cluster_trust_bundle.is_some(), &format!("{path}.projected.sources.clusterTrustBundle"))?;
+        unsupported(source.pod_certificate.is_some(), &format!("{path}.projected.sources.podCertificate"))?;
     }
+    needs(volume.image.is_some(), node.image_volumes, &format!("{path}.image"), "a container runtime that mounts images")
+}
 
-    fn of_container(field: &str, value: &Value) -> Value {
-        json!({"initContainers": [{"name": "c", field: value}]})
-    }
+/// On a host without SELinux the options mean nothing, and upstream admits them too.
+fn check_selinux(options: Option<&SELinuxOptions>, path: &str, node: &NodeFeatures) -> Result<(), Waiting> {
+    let is_set = node.selinux && options.is_some_and(|options| *options != SELinuxOptions::default());
+    needs(is_set, node.selinux_labels, &format!("{path}.securityContext.seLinuxOptions"), "a container runtime with SELinux enabled")
+}
 
-    #[test]
-    fn a_setting_that_cannot_be_enforced_is_rejected_by_name() {
-        let node = NodeFeatures { selinux: true, ..NodeFeatures::default() };
-        for (spec, field) in [
-            (json!({"os": {"name": "windows"}}), "OS field"),
-            (json!({"hostUsers": false}), "spec.hostUsers"),
-            (json!({"resourceClaims": [{"name": "gpu"}]}), "spec.resourceClaims"),
-            (json!({"runtimeClassName": "with-runsc"}), "has the handler \"runsc\""),
-            (json!({"runtimeClassName": "runc"}), "RuntimeClass \"runc\" does not exist"),
-            (json!({"containers": [{"name": "annotated"}]}), "appArmorProfile"),
-            (of_pod(&json!({"appArmorProfile": {"type": "RuntimeDefault"}})), "appArmorProfile"),
-            (of_pod(&json!({"supplementalGroupsPolicy": "Strict"})), "supplementalGroupsPolicy"),
-            (of_pod(&json!({"seLinuxOptions": {"level": "s0"}})), "seLinuxOptions"),
-            (of_pod(&json!({"sysctls": [{"name": "net/core/somaxconn", "value": "1"}]})), "\"net.core.somaxconn\""),
-            (of_container("securityContext", &json!({"procMount": "Unmasked"})), "spec.initContainers{c}.securityContext.procMount"),
-            (of_container("securityContext", &json!({"seLinuxOptions": {"type": "t"}})), "seLinuxOptions"),
-            (of_container("volumeMounts", &json!([{"recursiveReadOnly": "Enabled"}])), "recursiveReadOnly"),
-            (of_container("restartPolicyRules", &json!([{"action": "RestartAllContainers"}])), "restartPolicyRules"),
-            (of_container("env", &json!([{"valueFrom": {"fileKeyRef": {}}}])), "fileKeyRef"),
-            (of_container("resources", &json!({"limits": {"hugepages-2Mi": "4Mi"}})), "hugepages"),
-        ] {
-            let message = check(&spec, &node).expect_err(field).message;
-            assert!(message.contains(field), "{message}");
-        }
-    }
-
-    #[test]
-    fn a_setting_that_is_enforced_or_asks_for_nothing_is_admitted() {
-        let node = NodeFeatures { allowed_unsafe_sysctls: vec!["net.core.*".into()], ..NodeFeatures::default() };
-        for spec in [
-            json!({"os": {"name": "linux"}, "hostUsers": true, "runtimeClassName": "with-runc", "resources": {"limits": {"cpu": "1"}}}),
-            of_pod(
-                &json!({"appArmorProfile": {"type": "Unconfined"}, "supplementalGroupsPolicy": "Merge", "seLinuxOptions": {"level": "s0"}}),
-            ),
-            of_pod(&json!({"sysctls": [{"name": "kernel/shm_rmid_forced", "value": "1"}, {"name": "net.core.somaxconn", "value": "1"}]})),
-            of_container("volumeMounts", &json!([{"recursiveReadOnly": "IfPossible"}])),
-        ] {
-            assert_eq!(check(&spec, &node), Ok(()), "{spec}");
-        }
-        let node = NodeFeatures { apparmor: true, selinux: true, ..node };
-        assert_eq!(check(&of_pod(&json!({"appArmorProfile": {"type": "RuntimeDefault"}, "seLinuxOptions": {}})), &node), Ok(()));
-    }
+fn has_claims(resources: Option<&ResourceRequirements>) -> bool {
+    resources.and_then(|resources| resources.claims.as_ref()).is_some_and(|claims| !claims.is_empty())
 }

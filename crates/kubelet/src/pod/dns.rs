@@ -97,7 +97,8 @@ pub fn hostname(config: &KubeletConfig, pod: &Pod) -> Result<String, String> {
     let (short, fqdn) = names(config, pod);
     match fqdn.filter(|_| pod.spec.as_ref().is_some_and(|spec| spec.set_hostname_as_fqdn == Some(true))) {
         Some(fqdn) if fqdn.len() > FQDN_LIMIT_BYTES => Err(format!(
-            "setHostnameAsFQDN: FQDN {fqdn} is too long ({FQDN_LIMIT_BYTES} characters is the max, {} characters requested)",
+            "setHostnameAsFQDN: failed to construct FQDN from pod hostname and cluster domain, FQDN {fqdn} is too long \
+             ({FQDN_LIMIT_BYTES} characters is the max, {} characters requested)",
             fqdn.len()
         )),
         fqdn => Ok(fqdn.unwrap_or(short)),

@@ -1,42 +1,35 @@
-//! A container's environment: literal values, references to ConfigMaps, Secrets and the pod's own fields, `$(NAME)` expansion, and Service
-//! variables. Pure: the caller fetches the referenced objects.
+//! A container's environment: literal values, references to ConfigMaps, Secrets, files and the pod's own fields, `$(NAME)` expansion, and
+//! Service variables. Building it is pure: the caller fetches the referenced objects, and calls [`read_files`].
 
-use std::collections::BTreeMap;
+mod downward;
+mod file;
+mod services;
 
-use k8s_openapi::api::core::v1::{Container, EnvVar, Pod, Service};
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::resources;
+use k8s_openapi::api::core::v1::{Container, EnvVar, Pod};
+
+pub use downward::{DownwardValues, field, resource, resource_field};
+pub use file::read_files;
+pub use services::service_variables;
+
 use super::spec;
 use crate::size_limit::SizeLimit;
 
-/// The data of the ConfigMaps and Secrets that an environment refers to. `None` stands for an object that does not exist.
+/// The data of the ConfigMaps, Secrets and files that an environment refers to. `None` stands for an object that does not exist.
 #[derive(Debug, Default, Clone)]
 pub struct Sources {
     /// ConfigMaps by name.
     pub config_maps: BTreeMap<String, Option<BTreeMap<String, String>>>,
     /// Secrets by name.
     pub secrets: BTreeMap<String, Option<BTreeMap<String, String>>>,
-}
-
-/// The downward API's values that are not in the pod object.
-#[derive(Debug, Default, Clone)]
-pub struct DownwardValues {
-    /// The pod's addresses.
-    pub pod_ips: Vec<String>,
-    /// The node's addresses.
-    pub host_ips: Vec<String>,
-    /// Allocatable CPU in millicores.
-    pub node_milli_cpu: i64,
-    /// Allocatable memory, bytes.
-    pub node_memory_bytes: i64,
-    /// Allocatable ephemeral storage, bytes.
-    pub node_storage_bytes: i64,
+    /// The values of `fileKeyRef`, by the variable's position in `env`. An optional one may be missing.
+    pub files: BTreeMap<usize, String>,
 }
 
 /// The names of ConfigMaps and Secrets that a container's environment needs.
-pub fn references(container: &Container) -> (Vec<String>, Vec<String>) {
-    let mut config_maps = Vec::new();
-    let mut secrets = Vec::new();
+pub fn references(container: &Container) -> (BTreeSet<String>, BTreeSet<String>) {
+    let (mut config_maps, mut secrets) = (BTreeSet::new(), BTreeSet::new());
     for from in container.env_from.iter().flatten() {
         config_maps.extend(from.config_map_ref.as_ref().map(|reference| reference.name.clone()));
         secrets.extend(from.secret_ref.as_ref().map(|reference| reference.name.clone()));
@@ -55,15 +48,12 @@ pub fn environment(
     sources: &Sources,
     downward_values: &DownwardValues,
     services: &[(String, String)],
-) -> Result<Vec<(String, String)>, String> {
+) -> Result<BTreeMap<String, String>, String> {
     let mut known: BTreeMap<String, String> = BTreeMap::new();
-    let mut order: Vec<String> = Vec::new();
     let mut size_limit = SizeLimit::ENVIRONMENT;
     let mut set = |known: &mut BTreeMap<String, String>, name: String, value: String| {
         size_limit.take(name.len() + value.len())?;
-        if known.insert(name.clone(), value).is_none() {
-            order.push(name);
-        }
+        known.insert(name, value);
         Ok::<(), String>(())
     };
     for (name, value) in services {
@@ -84,17 +74,18 @@ pub fn environment(
             None => return Err(format!("{kind} \"{name}\" not found")),
         }
     }
-    for variable in container.env.iter().flatten() {
-        if let Some(value) = value(pod, container, variable, &known, sources, downward_values)? {
+    for (position, variable) in container.env.iter().flatten().enumerate() {
+        if let Some(value) = value(pod, container, position, variable, &known, sources, downward_values)? {
             set(&mut known, variable.name.clone(), value)?;
         }
     }
-    Ok(order.into_iter().map(|name| (name.clone(), known.remove(&name).unwrap_or_default())).collect())
+    Ok(known)
 }
 
 fn value(
     pod: &Pod,
     container: &Container,
+    position: usize,
     variable: &EnvVar,
     known: &BTreeMap<String, String>,
     sources: &Sources,
@@ -107,21 +98,17 @@ fn value(
         return field(pod, &reference.field_path, downward_values).map(Some);
     }
     if let Some(reference) = &from.resource_field_ref {
-        let target = match &reference.container_name {
-            Some(name) => {
-                spec::all_containers(pod).into_iter().map(|pod_container| pod_container.container).find(|other| other.name == *name)
-            }
-            None => Some(container.clone()),
-        };
-        let target = target.ok_or_else(|| "container not found".to_owned())?;
-        return resource(&target, &reference.resource, reference.divisor.as_ref().map(resources::milli), downward_values).map(Some);
+        return resource_field(pod, Some(container), reference, downward_values).map(Some);
+    }
+    if from.file_key_ref.is_some() {
+        return Ok(sources.files.get(&position).cloned());
     }
     let (kind, name, key, optional, data) = if let Some(reference) = &from.config_map_key_ref {
         ("configmap", &reference.name, &reference.key, reference.optional, sources.config_maps.get(&reference.name))
     } else if let Some(reference) = &from.secret_key_ref {
         ("secret", &reference.name, &reference.key, reference.optional, sources.secrets.get(&reference.name))
     } else {
-        return Err(format!("environment variable {}: this kind of source is not implemented", variable.name));
+        return Err(format!("the valueFrom of the environment variable {} names no source", variable.name));
     };
     let found = data.and_then(Option::as_ref);
     match (found.map(|data| data.get(key)), optional) {
@@ -133,58 +120,6 @@ fn value(
         }
         (None, _) => Err(format!("{kind} \"{name}\" not found")),
     }
-}
-
-/// The value of a downward API `fieldPath`.
-pub fn field(pod: &Pod, path: &str, downward_values: &DownwardValues) -> Result<String, String> {
-    let lines = |map: &Option<BTreeMap<String, String>>| {
-        map.iter().flatten().map(|(key, value)| format!("{key}={}", serde_json::Value::from(value.as_str()))).collect::<Vec<_>>().join("\n")
-    };
-    let entry = |map: &Option<BTreeMap<String, String>>, key: &str| {
-        map.as_ref().and_then(|map| map.get(key.trim_end_matches(']').trim_matches('\'').trim_matches('"'))).cloned().unwrap_or_default()
-    };
-    let metadata = &pod.metadata;
-    let pod_spec = pod.spec.as_ref();
-    Ok(match path {
-        "metadata.name" => spec::name(pod).to_owned(),
-        "metadata.namespace" => spec::namespace(pod).to_owned(),
-        "metadata.uid" => spec::uid(pod).to_owned(),
-        "metadata.labels" => lines(&metadata.labels),
-        "metadata.annotations" => lines(&metadata.annotations),
-        "spec.nodeName" => pod_spec.and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
-        "spec.serviceAccountName" => pod_spec.and_then(|spec| spec.service_account_name.clone()).unwrap_or_default(),
-        "status.hostIP" => downward_values.host_ips.first().cloned().unwrap_or_default(),
-        "status.hostIPs" => downward_values.host_ips.join(","),
-        "status.podIP" => downward_values.pod_ips.first().cloned().unwrap_or_default(),
-        "status.podIPs" => downward_values.pod_ips.join(","),
-        _ => {
-            if let Some(key) = path.strip_prefix("metadata.labels[") {
-                entry(&metadata.labels, key)
-            } else if let Some(key) = path.strip_prefix("metadata.annotations[") {
-                entry(&metadata.annotations, key)
-            } else {
-                return Err(format!("unsupported fieldPath: {path}"));
-            }
-        }
-    })
-}
-
-/// A container's request or limit, divided by the divisor and rounded up. The divisor is in thousandths, and defaults to one unit.
-pub fn resource(container: &Container, path: &str, divisor_milli: Option<i64>, downward_values: &DownwardValues) -> Result<String, String> {
-    let (kind, name) = path.split_once('.').ok_or_else(|| format!("unsupported container resource: {path}"))?;
-    let default = match name {
-        "cpu" => downward_values.node_milli_cpu,
-        "memory" => downward_values.node_memory_bytes.saturating_mul(1000),
-        "ephemeral-storage" => downward_values.node_storage_bytes.saturating_mul(1000),
-        _ => 0,
-    };
-    let value = match kind {
-        "limits" => resources::limit(container, name).map(resources::milli).filter(|value| *value > 0).unwrap_or(default),
-        "requests" => resources::request(container, name).map(resources::milli).unwrap_or_default(),
-        _ => return Err(format!("unsupported container resource: {path}")),
-    };
-    let divisor = divisor_milli.filter(|divisor| *divisor > 0).unwrap_or(1000);
-    Ok((value / divisor + i64::from(value % divisor > 0)).to_string())
 }
 
 /// Replaces `$(NAME)` by its value and `$$` by `$`. Unknown names are left as they are. The inserted values count against `size_limit`.
@@ -215,45 +150,6 @@ pub fn expand(text: &str, known: &BTreeMap<String, String>, size_limit: &mut Siz
     Ok(out)
 }
 
-/// The Service environment variables: always those of `default/kubernetes`, and with `links` those of the Services in the pod's namespace.
-pub fn service_variables<'a>(services: impl Iterator<Item = &'a Service>, namespace: &str, links: bool) -> Vec<(String, String)> {
-    let mut variables = BTreeMap::new();
-    let mut chosen: Vec<&Service> = services
-        .filter(|service| {
-            let own = service.metadata.namespace.as_deref().unwrap_or_default();
-            let is_api_server = own == "default" && service.metadata.name.as_deref() == Some("kubernetes");
-            is_api_server || (links && own == namespace)
-        })
-        .collect();
-    // A Service called `kubernetes` in the pod's namespace overrides the one in `default`.
-    chosen.sort_by_key(|service| service.metadata.namespace.as_deref() == Some(namespace));
-    for service in chosen {
-        let Some(spec) = &service.spec else { continue };
-        let Some(address) = spec.cluster_ip.as_deref().filter(|address| !address.is_empty() && *address != "None") else { continue };
-        let Some(first) = spec.ports.iter().flatten().next() else { continue };
-        let name = service.metadata.name.as_deref().unwrap_or_default().to_ascii_uppercase().replace('-', "_");
-        variables.insert(format!("{name}_SERVICE_HOST"), address.to_owned());
-        variables.insert(format!("{name}_SERVICE_PORT"), first.port.to_string());
-        for (position, port) in spec.ports.iter().flatten().enumerate() {
-            let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".into());
-            let url = format!("{}://{address}:{}", protocol.to_ascii_lowercase(), port.port);
-            let prefix = format!("{name}_PORT_{}_{}", port.port, protocol.to_ascii_uppercase());
-            if let Some(port_name) = port.name.as_deref().filter(|name| !name.is_empty()) {
-                variables
-                    .insert(format!("{name}_SERVICE_PORT_{}", port_name.to_ascii_uppercase().replace('-', "_")), port.port.to_string());
-            }
-            if position == 0 {
-                variables.insert(format!("{name}_PORT"), url.clone());
-            }
-            variables.insert(prefix.clone(), url);
-            variables.insert(format!("{prefix}_PROTO"), protocol.to_ascii_lowercase());
-            variables.insert(format!("{prefix}_PORT"), port.port.to_string());
-            variables.insert(format!("{prefix}_ADDR"), address.to_owned());
-        }
-    }
-    variables.into_iter().collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -264,6 +160,24 @@ mod tests {
         for (text, expanded) in [("$(A)-$(B)", "1-$(B)"), ("$$(A)", "$(A)"), ("a$", "a$"), ("$(A", "$(A"), ("x$(A)$(A)", "x11")] {
             assert_eq!(expand(text, &known, &mut { SizeLimit::COMMAND }).as_deref(), Ok(expanded));
         }
+    }
+
+    #[test]
+    fn env_overrides_env_from_which_overrides_services() {
+        let data = Some(BTreeMap::from([("1.a".to_owned(), "map".to_owned()), ("B".to_owned(), "$(S)".to_owned())]));
+        let sources = Sources { config_maps: [("m".into(), data)].into(), ..Default::default() };
+        let services = ["S", "P_B"].map(|name| (name.to_owned(), "service".to_owned()));
+        let build = |env_from: serde_json::Value, source: serde_json::Value| {
+            let env = serde_json::json!([{"name": "P_1.a", "value": "$(P_1.a)+$(S)+$(K)"}, {"name": "K", "valueFrom": source}]);
+            let container = serde_json::from_value(serde_json::json!({"envFrom": [env_from], "env": env})).unwrap();
+            let built = environment(&Pod::default(), &container, &sources, &DownwardValues::default(), &services);
+            built.map_or_else(|error| error, |built| built.iter().map(|(name, value)| format!("{name}={value} ")).collect())
+        };
+        let all = || serde_json::json!({"prefix": "P_", "configMapRef": {"name": "m"}});
+        let key = |optional: bool| serde_json::json!({"configMapKeyRef": {"name": "m", "key": "x", "optional": optional}});
+        assert_eq!(build(all(), key(true)), "P_1.a=map+service+$(K) P_B=$(S) S=service ");
+        assert_eq!(build(all(), key(false)), "couldn't find key x in ConfigMap default/m");
+        assert_eq!(build(serde_json::json!({"secretRef": {"name": "s"}}), key(true)), "secret \"s\" not found");
     }
 
     #[test]

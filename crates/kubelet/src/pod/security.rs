@@ -1,16 +1,20 @@
 //! Converts the security contexts of pods and containers to CRI.
 
 use std::path::Path;
+use std::sync::LazyLock;
 
-use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSecurityContext, SeccompProfile, SecurityContext};
+use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSecurityContext, SELinuxOptions, SeccompProfile, SecurityContext};
 use tricorn_proto::cri;
 use tricorn_proto::cri::security_profile::ProfileType;
 
-use super::spec::{self, PodContainer};
+use super::container::ContainerInputs;
+use super::spec;
 use crate::error::{Error, Result};
 
-fn namespaces(pod: &Pod) -> cri::NamespaceOption {
-    let spec = pod.spec.clone().unwrap_or_default();
+const MAX_USER_ID: i64 = i32::MAX as i64;
+
+fn namespaces(pod: &Pod, users: Option<cri::UserNamespace>) -> cri::NamespaceOption {
+    let Some(spec) = &pod.spec else { return cri::NamespaceOption::default() };
     let mode =
         |host: Option<bool>, otherwise: cri::NamespaceMode| if host == Some(true) { cri::NamespaceMode::Node } else { otherwise } as i32;
     let pid = if spec.share_process_namespace == Some(true) { cri::NamespaceMode::Pod } else { cri::NamespaceMode::Container };
@@ -18,7 +22,8 @@ fn namespaces(pod: &Pod) -> cri::NamespaceOption {
         network: mode(spec.host_network, cri::NamespaceMode::Pod),
         pid: mode(spec.host_pid, pid),
         ipc: mode(spec.host_ipc, cri::NamespaceMode::Pod),
-        ..Default::default()
+        target_id: String::new(),
+        userns_options: users,
     }
 }
 
@@ -45,17 +50,35 @@ fn groups(context: &PodSecurityContext) -> Vec<i64> {
     context.supplemental_groups.iter().flatten().copied().chain(context.fs_group).collect()
 }
 
+fn groups_policy(context: &PodSecurityContext) -> i32 {
+    context.supplemental_groups_policy.as_deref().and_then(cri::SupplementalGroupsPolicy::from_str_name).unwrap_or_default() as i32
+}
+
+fn selinux(options: SELinuxOptions) -> cri::SeLinuxOption {
+    cri::SeLinuxOption {
+        user: options.user.unwrap_or_default(),
+        role: options.role.unwrap_or_default(),
+        r#type: options.type_.unwrap_or_default(),
+        level: options.level.unwrap_or_default(),
+    }
+}
+
 /// The sandbox's security context.
-pub fn sandbox(pod: &Pod) -> cri::LinuxSandboxSecurityContext {
+pub fn sandbox(pod: &Pod, users: Option<cri::UserNamespace>) -> cri::LinuxSandboxSecurityContext {
     let context = pod_context(pod);
+    let mut contexts = pod.spec.iter().flat_map(|spec| {
+        let regular = spec.init_containers.iter().flatten().chain(&spec.containers).map(|container| &container.security_context);
+        regular.chain(spec.ephemeral_containers.iter().flatten().map(|container| &container.security_context)).flatten()
+    });
     cri::LinuxSandboxSecurityContext {
-        namespace_options: Some(namespaces(pod)),
+        namespace_options: Some(namespaces(pod, users)),
         run_as_user: number(context.run_as_user),
+        // The runtime rejects a group without a user.
         run_as_group: context.run_as_user.and(number(context.run_as_group)),
         supplemental_groups: groups(&context),
-        privileged: spec::all_containers(pod)
-            .iter()
-            .any(|pod_container| pod_container.container.security_context.as_ref().is_some_and(|context| context.privileged == Some(true))),
+        supplemental_groups_policy: groups_policy(&context),
+        selinux_options: context.se_linux_options.map(selinux),
+        privileged: contexts.any(|context| context.privileged == Some(true)),
         seccomp: Some(cri::SecurityProfile { profile_type: ProfileType::RuntimeDefault as i32, ..Default::default() }),
         ..Default::default()
     }
@@ -91,7 +114,7 @@ pub fn apparmor_profile(pod: &Pod, container: &Container) -> Option<AppArmorProf
 }
 
 /// The container's AppArmor profile for CRI. The runtime applies its default profile to a container without one.
-pub fn apparmor(pod: &Pod, container: &Container) -> Option<cri::SecurityProfile> {
+fn apparmor(pod: &Pod, container: &Container) -> Option<cri::SecurityProfile> {
     let profile = apparmor_profile(pod, container)?;
     let kind = ProfileType::from_str_name(&profile.type_)?;
     Some(cri::SecurityProfile { profile_type: kind as i32, localhost_ref: profile.localhost_profile.unwrap_or_default() })
@@ -114,31 +137,39 @@ const MASKED: [&str; 12] = [
 ];
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
-/// A container's security context. `image` supplies the user if the pod sets none, and `profiles` is the directory of seccomp profiles.
-pub fn container(
-    pod: &Pod,
-    pod_container: &PodContainer,
-    image: &cri::Image,
-    target: Option<String>,
-    profiles: &Path,
-) -> Result<cri::LinuxContainerSecurityContext> {
+/// [`MASKED`], and the CPUs' thermal counters, which tell a container about the load of others.
+static MASKED_ON_THIS_HOST: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let cpus = std::fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
+    let counters = cpus.map(|cpu| cpu.path().join("thermal_throttle")).filter(|path| path.exists());
+    MASKED.map(str::to_owned).into_iter().chain(counters.map(|path| path.to_string_lossy().into_owned())).collect()
+});
+
+/// A container's security context. Its image supplies the user if the pod sets none. `profiles` is the directory of seccomp profiles.
+pub fn container(inputs: &ContainerInputs<'_>, profiles: &Path) -> Result<cri::LinuxContainerSecurityContext> {
+    let ContainerInputs { pod, container, image, .. } = *inputs;
     let of_pod = pod_context(pod);
-    let own: SecurityContext = pod_container.container.security_context.clone().unwrap_or_default();
-    let privileged = own.privileged == Some(true);
+    let own: SecurityContext = container.security_context.clone().unwrap_or_default();
     let user = own.run_as_user.or(of_pod.run_as_user);
-    let mut options = namespaces(pod);
-    if let Some(target) = target {
+    if own.run_as_non_root.or(of_pod.run_as_non_root) == Some(true) {
+        check_non_root(user, image)
+            .map_err(|cause| Error::Invalid(format!("{cause} (pod: \"{}\", container: {})", spec::display(pod), container.name)))?;
+    }
+    let mut options = namespaces(pod, inputs.users.cloned());
+    if let Some(target) = inputs.target {
         options.pid = cri::NamespaceMode::Target as i32;
-        options.target_id = target;
+        options.target_id = target.to_owned();
     }
     let mut context = cri::LinuxContainerSecurityContext {
         namespace_options: Some(options),
-        privileged,
+        privileged: own.privileged == Some(true),
         readonly_rootfs: own.read_only_root_filesystem == Some(true),
         no_new_privs: own.allow_privilege_escalation == Some(false),
         supplemental_groups: groups(&of_pod),
+        supplemental_groups_policy: groups_policy(&of_pod),
         run_as_group: number(own.run_as_group.or(of_pod.run_as_group)),
         seccomp: Some(profile(own.seccomp_profile.as_ref().or(of_pod.seccomp_profile.as_ref()), profiles)),
+        apparmor: apparmor(pod, container),
+        selinux_options: own.se_linux_options.or(of_pod.se_linux_options).map(selinux),
         capabilities: own.capabilities.map(|capabilities| cri::Capability {
             add_capabilities: capabilities.add.unwrap_or_default(),
             drop_capabilities: capabilities.drop.unwrap_or_default(),
@@ -146,42 +177,30 @@ pub fn container(
         }),
         ..Default::default()
     };
-    // `procMount: Unmasked` is safe only in a user namespace. Admission rejects it, and an older pod's new containers are masked.
-    if !privileged {
-        context.masked_paths = MASKED.map(str::to_owned).to_vec();
+    // `Unmasked` is safe only in a user namespace, so what counts is that the sandbox has one, not that the spec asks for it.
+    let is_unmasked = own.proc_mount.as_deref() == Some("Unmasked") && inputs.users.is_some();
+    if !context.privileged && !is_unmasked {
+        context.masked_paths.clone_from(&MASKED_ON_THIS_HOST);
         context.readonly_paths = READ_ONLY.map(str::to_owned).to_vec();
     }
-    match (user, &image.uid) {
-        (Some(user), _) => context.run_as_user = number(Some(user)),
-        (None, Some(uid)) => context.run_as_user = Some(*uid),
-        // The runtime rejects a group without a user.
-        (None, None) if image.username.is_empty() => context.run_as_user = number(Some(0)),
-        (None, None) => context.run_as_username.clone_from(&image.username),
-    }
-    if own.run_as_non_root.or(of_pod.run_as_non_root) == Some(true) {
-        refuse_root(pod, pod_container, user, &context)?;
+    match user.or(image.uid.map(|uid| uid.value)) {
+        None if !image.username.is_empty() => context.run_as_username.clone_from(&image.username),
+        user => context.run_as_user = number(user.or(Some(0))),
     }
     Ok(context)
 }
 
-fn refuse_root(
-    pod: &Pod,
-    pod_container: &PodContainer,
-    requested: Option<i64>,
-    context: &cri::LinuxContainerSecurityContext,
-) -> Result<()> {
-    let location = format!("pod: \"{}\", container: {}", spec::display(pod), pod_container.container.name);
-    let message = match (requested, &context.run_as_user) {
-        (Some(0), _) => format!("container's runAsUser breaks non-root policy ({location})"),
-        (None, Some(user)) if user.value == 0 => format!("container has runAsNonRoot and image will run as root ({location})"),
-        (None, None) if !context.run_as_username.is_empty() && context.run_as_username != "root" => format!(
-            "container has runAsNonRoot and image has non-numeric user ({}), cannot verify user is non-root ({location})",
-            context.run_as_username
-        ),
-        (None, None) => format!("container has runAsNonRoot and image will run as root ({location})"),
-        _ => return Ok(()),
-    };
-    Err(Error::Invalid(message))
+fn check_non_root(requested: Option<i64>, image: &cri::Image) -> Result<(), String> {
+    match (requested, image.uid.map(|uid| uid.value)) {
+        (Some(0), _) => Err("container's runAsUser breaks non-root policy".into()),
+        (Some(_), _) | (None, Some(1..=MAX_USER_ID)) => Ok(()),
+        (None, None) if !image.username.is_empty() => {
+            Err(format!("container has runAsNonRoot and image has non-numeric user ({}), cannot verify user is non-root", image.username))
+        }
+        (None, None | Some(0)) => Err("container has runAsNonRoot and image will run as root".into()),
+        // The runtime would cut 2^32 to 0.
+        (None, Some(uid)) => Err(format!("container has runAsNonRoot and image has an invalid user id ({uid})")),
+    }
 }
 
 #[cfg(test)]
@@ -195,11 +214,20 @@ mod tests {
     }
 
     #[test]
-    fn proc_stays_masked_without_a_user_namespace() {
-        let containers = serde_json::json!([{"name": "c", "securityContext": {"procMount": "Unmasked"}}]);
-        let pod: Pod = serde_json::from_value(serde_json::json!({"spec": {"hostUsers": false, "containers": containers}})).unwrap();
-        let context = container(&pod, &spec::all_containers(&pod)[0], &cri::Image::default(), None, Path::new("/")).unwrap();
-        assert!(context.masked_paths.contains(&"/proc/kcore".to_owned()) && context.readonly_paths.contains(&"/proc/sys".to_owned()));
+    fn run_as_non_root_needs_a_user_id_that_cannot_be_root() {
+        for (requested, uid, username, outcome) in [
+            (Some(1), Some(0), "", "allowed"),
+            (None, Some(1000), "", "allowed"),
+            (Some(0), Some(1000), "", "breaks non-root policy"),
+            (None, None, "", "will run as root"),
+            (None, Some(0), "", "will run as root"),
+            (None, None, "nobody", "non-numeric user (nobody)"),
+            (None, Some(1 << 32), "", "invalid user id"),
+        ] {
+            let image = cri::Image { uid: number(uid), username: username.into(), ..Default::default() };
+            let message = check_non_root(requested, &image).err().unwrap_or_else(|| "allowed".into());
+            assert!(message.contains(outcome), "{message}");
+        }
     }
 
     #[test]

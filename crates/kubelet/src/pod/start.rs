@@ -1,48 +1,34 @@
 //! Creates a pod's sandbox, and starts its containers.
 
+mod runtime_class;
+mod sandbox;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
 use k8s_openapi::api::core::v1::Pod;
 use tricorn_client::EventKind::{Normal, Warning};
 use tricorn_proto::cri;
+
+pub use runtime_class::handler_features;
+pub use sandbox::create_sandbox;
 
 use super::container::{self, ContainerInputs};
 use super::env::{self, Sources};
 use super::observed::{Observed, Sandbox, Waiting};
 use super::spec::{self, PodContainer, Role};
-use super::{admission, dns};
+use super::{admission, image};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::volumes::payload::Objects;
 use crate::volumes::{self, MountedVolumes};
 
+const CONFIG_ERROR: &str = "CreateContainerConfigError";
+
 fn failure(reason: &str, message: impl std::fmt::Display) -> Waiting {
     Waiting { reason: reason.into(), message: message.to_string() }
-}
-
-/// Creates the pod's directories, volumes, cgroup and sandbox.
-pub async fn create_sandbox(context: &Context, pod: &Pod, attempt: u32) -> Result<(), Waiting> {
-    let uid = spec::uid(pod);
-    let pod_dir = context.config.pod_dir(uid);
-    let log_dir = context.config.pod_log_dir(spec::namespace(pod), spec::name(pod), uid);
-    for path in [&pod_dir, &log_dir] {
-        std::fs::create_dir_all(path).map_err(|error| failure("FailedCreatePodSandBox", Error::io("create", path)(error)))?;
-    }
-    set_up_volumes(context, pod, &[]).await?;
-    context.resources.ensure_pod_cgroup(pod).await.map_err(|error| failure("FailedCreatePodContainer", error))?;
-    run_sandbox(context, pod, attempt).await.map_err(|error| {
-        let message = format!("Failed to create pod sandbox: {error}");
-        context.recorder.event_about(spec::reference(pod, None), Warning, "FailedCreatePodSandBox", message.clone());
-        failure("FailedCreatePodSandBox", message)
-    })
-}
-
-async fn run_sandbox(context: &Context, pod: &Pod, attempt: u32) -> Result<()> {
-    let (dns_config, warnings) = dns::resolver(&context.config, pod, context.config.host_resolver()?);
-    for warning in warnings {
-        context.recorder.event_about(spec::reference(pod, None), Warning, "DNSConfigForming", warning);
-    }
-    let config = cri::PodSandboxConfig { dns_config: Some(dns_config), ..container::sandbox_config(&context.config, pod, attempt)? };
-    let request = cri::RunPodSandboxRequest { config: Some(config), runtime_handler: String::new() };
-    context.cri.run_pod_sandbox(&spec::display(pod), request).await.map(drop)
 }
 
 /// Sets up or refreshes the pod's volumes. A failure is also recorded as an event.
@@ -65,31 +51,35 @@ pub struct ContainerStart<'a> {
 }
 
 impl ContainerStart<'_> {
-    /// Sets up the volumes and builds the CRI request. This can be slow, and is cancel-safe.
+    /// Sets up the volumes, pulls those that are images, and builds the CRI request. This can be slow, and is cancel-safe.
     pub async fn prepare(&self, image: &cri::Image) -> Result<cri::CreateContainerRequest, Waiting> {
-        let context = self.context;
+        let (context, pod) = (self.context, self.pod);
         let Some(sandbox) = self.observed.sandbox() else { return Err(failure("RunContainerError", "the pod has no sandbox")) };
-        let volumes = set_up_volumes(context, self.pod, &sandbox.addresses)
-            .await
-            .map_err(|failed| failure("CreateContainerConfigError", failed.message))?;
-        let config = self.config(image, &volumes, sandbox).await.map_err(|message| {
+        let invalid = |message: String| {
             self.warning("Failed", format!("Error: {message}"));
-            failure("CreateContainerConfigError", message)
-        })?;
-        let sandbox_config = container::sandbox_config(&context.config, self.pod, sandbox.attempt);
-        let sandbox_config = sandbox_config.map_err(|error| failure("CreateContainerConfigError", error))?;
-        Ok(cri::CreateContainerRequest { pod_sandbox_id: sandbox.id.clone(), config: Some(config), sandbox_config: Some(sandbox_config) })
+            failure(CONFIG_ERROR, message)
+        };
+        if self.pod_container.role == Role::Ephemeral {
+            admission::check_container(pod, &self.pod_container.container, handler_features(context, pod), &context.features)
+                .map_err(|rejection| invalid(rejection.message))?;
+        }
+        let volumes = set_up_volumes(context, pod, &sandbox.addresses).await.map_err(|failed| failure(CONFIG_ERROR, failed.message))?;
+        let volume_images = self.volume_images().await?;
+        self.request(image, &volumes, &volume_images, sandbox).await.map_err(|error| invalid(error.to_string()))
     }
 
     /// Creates and starts the container, and returns its ID. Not cancel-safe: the runtime completes a cancelled call, and the container
     /// would appear after the worker has observed the pod.
     pub async fn launch(&self, request: cri::CreateContainerRequest) -> Result<String, Waiting> {
         let (context, name) = (self.context, &self.pod_container.container.name);
+        let log = request.sandbox_config.as_ref().zip(request.config.as_ref());
+        let log = log.map(|(sandbox, config)| Path::new(&sandbox.log_directory).join(&config.log_path)).unwrap_or_default();
         let created = context.cri.create_container(name, request).await.map_err(|error| {
             self.warning("Failed", format!("Error: {error}"));
             failure("CreateContainerError", error)
         })?;
         self.normal("Created", "Container created".into());
+        crate::logs::link(&context.config, self.pod, name, &created.container_id, &log);
         let start = cri::StartContainerRequest { container_id: created.container_id.clone() };
         context.cri.start_container(name, start).await.map_err(|error| {
             self.warning("Failed", format!("Error: {error}"));
@@ -111,57 +101,80 @@ impl ContainerStart<'_> {
         self.context.recorder.event_about(spec::reference(self.pod, Some(&self.pod_container.container.name)), Warning, reason, message);
     }
 
-    async fn config(&self, image: &cri::Image, volumes: &MountedVolumes, sandbox: &Sandbox) -> Result<cri::ContainerConfig, String> {
-        let context = self.context;
-        let container = &self.pod_container.container;
-        if self.pod_container.role == Role::Ephemeral {
-            admission::check_container(self.pod, container, &context.features).map_err(|rejection| rejection.message)?;
+    /// The images that the container mounts, by the names of their volumes.
+    async fn volume_images(&self) -> Result<BTreeMap<String, cri::ImageSpec>, Waiting> {
+        let mut images = BTreeMap::new();
+        for volume in self.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
+            if let Some(source) = &volume.image
+                && self.pod_container.container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name)
+            {
+                let image = image::ensure_volume(self.context, self.pod, source).await?.id;
+                let user_specified_image = source.reference.clone().unwrap_or_default();
+                images.insert(volume.name.clone(), cri::ImageSpec { image, user_specified_image, ..Default::default() });
+            }
         }
-        let sources = self.sources().await?;
-        let services = context.sources.service_variables(self.pod).await?;
-        let downward_values = context.downward_values(&sandbox.addresses, self.pod);
-        let environment = env::environment(self.pod, container, &sources, &downward_values, &services)?;
-        let target = self.target();
-        container::container_config(&ContainerInputs {
-            config: &context.config,
-            pod: self.pod,
-            pod_container: self.pod_container,
+        Ok(images)
+    }
+
+    async fn request(
+        &self,
+        image: &cri::Image,
+        volumes: &MountedVolumes,
+        volume_images: &BTreeMap<String, cri::ImageSpec>,
+        sandbox: &Sandbox,
+    ) -> Result<cri::CreateContainerRequest> {
+        let (context, pod, container) = (self.context, self.pod, &self.pod_container.container);
+        let environment = self.environment(volumes, sandbox).await.map_err(Error::Invalid)?;
+        let mut from_devices = cri::ContainerConfig::default();
+        context.resources.add_devices(pod, container, &mut from_devices).await.map_err(Error::Invalid)?;
+        let users = context.user_namespaces.get(pod)?;
+        let inputs = ContainerInputs {
+            context,
+            pod,
+            container,
             attempt: self.attempt,
             image,
-            environment,
+            environment: &environment,
             volumes,
+            volume_images,
             addresses: &sandbox.addresses,
-            target,
-            apparmor: context.features.apparmor,
-            node_memory_bytes: context.machine.memory_bytes,
+            target: self.target()?,
+            users: users.as_ref(),
+        };
+        Ok(cri::CreateContainerRequest {
+            pod_sandbox_id: sandbox.id.clone(),
+            config: Some(container::container_config(&inputs, from_devices)?),
+            sandbox_config: Some(sandbox::config(context, pod, sandbox.attempt, users)?),
         })
-        .map_err(|error| error.to_string())
     }
 
     /// The ID of an ephemeral container's target container.
-    fn target(&self) -> Option<String> {
-        if self.pod_container.role != Role::Ephemeral {
-            return None;
-        }
-        let ephemeral = self.pod.spec.as_ref()?.ephemeral_containers.as_ref()?;
-        let target = ephemeral.iter().find(|other| other.name == self.pod_container.container.name)?.target_container_name.as_ref()?;
-        self.observed.latest(target).map(|instance| instance.id.clone())
+    fn target(&self) -> Result<Option<&str>> {
+        let mut ephemeral = self.pod.spec.iter().flat_map(|spec| spec.ephemeral_containers.iter().flatten());
+        let own = ephemeral.find(|other| other.name == self.pod_container.container.name);
+        let Some(target) = own.and_then(|own| own.target_container_name.as_deref()).filter(|name| !name.is_empty()) else {
+            return Ok(None);
+        };
+        let instance = self.observed.latest(target).ok_or_else(|| Error::Invalid(format!("unable to find target container {target}")))?;
+        Ok(Some(&instance.id))
     }
 
-    async fn sources(&self) -> Result<Sources, String> {
-        let (config_maps, secrets) = env::references(&self.pod_container.container);
-        let mut sources = Sources::default();
-        let text = |data: std::collections::BTreeMap<String, Vec<u8>>| {
+    async fn environment(&self, volumes: &MountedVolumes, sandbox: &Sandbox) -> Result<BTreeMap<String, String>, String> {
+        let (context, pod, container) = (self.context, self.pod, &self.pod_container.container);
+        let (config_maps, secrets) = env::references(container);
+        let mut sources = Sources { files: env::read_files(container, volumes).await?, ..Sources::default() };
+        let text = |data: BTreeMap<String, Vec<u8>>| {
             data.into_iter().map(|(key, bytes)| (key, String::from_utf8_lossy(&bytes).into_owned())).collect()
         };
         for name in config_maps {
-            let found = self.context.objects.config_map(self.pod, &name).await?;
+            let found = context.objects.config_map(pod, &name).await?;
             sources.config_maps.insert(name, found.map(|found| found.data.unwrap_or_default()));
         }
         for name in secrets {
-            let found = self.context.objects.secret(self.pod, &name).await?;
+            let found = context.objects.secret(pod, &name).await?;
             sources.secrets.insert(name, found.map(volumes::payload::secret_data).map(text));
         }
-        Ok(sources)
+        let services = context.sources.service_variables(pod).await?;
+        env::environment(pod, container, &sources, &context.downward_values(&sandbox.addresses, pod), &services)
     }
 }

@@ -80,7 +80,7 @@ fn find<'a>(volumes: &'a MountedVolumes, name: &str, container: &Container, as_d
 }
 
 /// The mount's `subPath`, or its expanded `subPathExpr`.
-fn sub_path(mount: &VolumeMount, environment: &BTreeMap<String, String>) -> Result<Option<PathBuf>> {
+pub fn sub_path(mount: &VolumeMount, environment: &BTreeMap<String, String>) -> Result<Option<PathBuf>> {
     let path = match mount.sub_path_expr.as_deref().filter(|expression| !expression.is_empty()) {
         None => mount.sub_path.clone().unwrap_or_default(),
         Some(expression) => {
