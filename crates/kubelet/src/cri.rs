@@ -1,5 +1,8 @@
 //! The Container Runtime Interface client. Calls have a timeout, and errors name their object.
 
+#[cfg(test)]
+pub(crate) mod fake;
+
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
