@@ -1,4 +1,5 @@
-//! Container images on the node: pulls from registries, imports of archives, the built-in pause image, and recovery after a power loss.
+//! Container images on the node: pulls from registries, imports of archives, the built-in pause image, garbage collection, and recovery
+//! after a power loss.
 
 mod access;
 pub mod archive;
@@ -7,6 +8,7 @@ pub(crate) mod durable;
 pub mod gc;
 mod hosts;
 mod inventory;
+mod origin;
 pub mod pause;
 mod progress;
 pub(crate) mod pull;

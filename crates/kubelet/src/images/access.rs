@@ -3,7 +3,7 @@
 //! An image that was pulled with a pod's Secret is restricted to pods that have the same Secret or the same credentials. Any other pod
 //! has to pull it again, which proves its access to the registry and downloads nothing. All other images are open to every pod.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use serde::{Deserialize, Serialize};
 use tricorn_proto::cri::Image;
@@ -29,6 +29,9 @@ pub struct PullRecords {
     /// References whose pull with a Secret has begun and not succeeded. containerd may have stored the image all the same, for
     /// example if the kubelet was stopped just then.
     unfinished: Vec<String>,
+    /// By image ID, the references whose pull has yielded it.
+    #[serde(default)]
+    pulled_as: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl PullRecords {
@@ -41,10 +44,21 @@ impl PullRecords {
         }
     }
 
-    /// To be called before a pull with a Secret. The images that are `present` and open now stay open, even if the pull yields one of them.
-    pub fn begin(&mut self, reference: &str, present: &[Image]) {
+    /// The references under which an image has been pulled.
+    pub fn pulled_as(&self, id: &str) -> BTreeSet<String> {
+        self.pulled_as.get(id).cloned().unwrap_or_default()
+    }
+
+    /// Forgets the images that are not `present`.
+    pub fn retain(&mut self, present: &[Image]) {
         let ids: HashSet<&String> = present.iter().map(|image| &image.id).collect();
         self.images.retain(|id, _| ids.contains(id));
+        self.pulled_as.retain(|id, _| ids.contains(id));
+    }
+
+    /// To be called before a pull with a Secret. The images that are `present` and open now stay open, even if the pull yields one of them.
+    pub fn begin(&mut self, reference: &str, present: &[Image]) {
+        self.retain(present);
         // containerd lists a new image for a moment before it has a name.
         for image in present.iter().filter(|image| names(image).next().is_some()) {
             let access = if self.allows(image, &[]) { Access::Open } else { Access::Restricted(Vec::new()) };
@@ -56,6 +70,7 @@ impl PullRecords {
     /// To be called after a successful pull, with no `proofs` if it needed no Secret.
     pub fn pulled(&mut self, reference: &str, id: &str, proofs: &[String]) {
         self.unfinished.retain(|unfinished| unfinished != reference);
+        self.pulled_as.entry(id.to_owned()).or_default().insert(reference.to_owned());
         match self.images.entry(id.to_owned()).or_insert(Access::Restricted(Vec::new())) {
             Access::Restricted(known) if !proofs.is_empty() => proofs.iter().for_each(|proof| push_newest(known, proof, PROOFS_LIMIT)),
             access => *access = Access::Open,

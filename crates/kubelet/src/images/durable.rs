@@ -6,16 +6,14 @@
 
 use std::collections::HashMap;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use containerd_client::services::v1 as api;
 use containerd_client::services::v1::snapshots::{self, Info, Kind, snapshots_client::SnapshotsClient};
 use futures::TryStreamExt;
-use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status, Streaming, transport::Channel};
 
-use crate::context::Context;
+use crate::config::KubeletConfig;
 use crate::cri::call;
 use crate::error::{Error, Result, ignore_not_found};
 use crate::runtime::SNAPSHOTTER;
@@ -71,17 +69,14 @@ async fn drop_lost_blobs(channel: Channel) -> Result<usize> {
     Ok(lost)
 }
 
-/// Syncs new layers and labels them, until cancelled.
-pub async fn keep_synced(context: Arc<Context>, stop: CancellationToken) {
-    let work = async {
-        loop {
-            if let Err(error) = sync(&context.config.containerd_socket(), &context.config.containerd_root()).await {
-                tracing::warn!(%error, "failed to sync image layers to disk");
-            }
-            tokio::time::sleep(SYNC_INTERVAL).await;
+/// Syncs new layers and labels them, for ever.
+pub async fn keep_synced(config: &KubeletConfig) {
+    loop {
+        if let Err(error) = sync(&config.containerd_socket(), &config.containerd_root()).await {
+            tracing::warn!(%error, "failed to sync image layers to disk");
         }
-    };
-    stop.run_until_cancelled(work).await;
+        tokio::time::sleep(SYNC_INTERVAL).await;
+    }
 }
 
 async fn sync(socket: &Path, root: &Path) -> Result<()> {

@@ -7,7 +7,6 @@ use std::path::Path;
 
 use super::registries::{API_PATH, Endpoint, Registries, Tls, WILDCARD, api_host, registry_name};
 use crate::error::{Error, Result};
-use crate::runtime::containerd::toml_path;
 
 impl Registries {
     /// Replaces the content of containerd's registry `config_path`.
@@ -60,6 +59,10 @@ fn tls_settings(tls: &Tls) -> String {
     [ca, client, skip_verify].into_iter().flatten().collect()
 }
 
+fn toml_path(path: &Path) -> toml::Value {
+    path.to_string_lossy().into_owned().into()
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::registries::tests::parse;
@@ -78,7 +81,7 @@ mod tests {
         registries.tls.insert("r.test".into(), Tls { ca_file: Some("/a \"b\"\\c".into()), ..Tls::default() });
         let mirror = "\n[host]\n\n[host.\"https://m.test/v2\"]\noverride_path = true\nskip_verify = true\n";
         assert_eq!(registries.hosts_toml(WILDCARD), mirror);
-        let server = "server = \"https://r.test/v2\"\noverride_path = true\nca = \"/a \\\"b\\\"\\\\c\"\n";
+        let server = "server = \"https://r.test/v2\"\noverride_path = true\nca = '/a \"b\"\\c'\n";
         assert_eq!(registries.hosts_toml("r.test"), format!("{server}{mirror}"));
     }
 

@@ -18,15 +18,22 @@ use crate::runtime::SNAPSHOTTER;
 use crate::runtime::api::{connect, in_namespace};
 
 /// A pull without progress ends after this long. containerd 2 uses the same limit.
-pub const STALL_LIMIT: Duration = Duration::from_mins(5);
+const STALL_LIMIT: Duration = Duration::from_mins(5);
+/// The deadline of a pull by another runtime, whose progress CRI does not show.
+const UNOBSERVED_LIMIT: Duration = Duration::from_hours(2);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Bytes written so far, by download and by layer that is being unpacked.
 type Sample = BTreeMap<String, i64>;
 
-/// Returns when nothing has been downloaded or unpacked for [`STALL_LIMIT`].
-pub async fn stalled(socket: &Path) {
+/// Returns why a pull is to be given up: the containerd behind `socket` has downloaded and unpacked nothing for [`STALL_LIMIT`].
+pub async fn stalled(socket: Option<&Path>) -> String {
+    let Some(socket) = socket else {
+        tokio::time::sleep(UNOBSERVED_LIMIT).await;
+        return format!("the pull did not end within {} minutes", UNOBSERVED_LIMIT.as_secs() / 60);
+    };
     until_stalled(|| sample(socket)).await;
+    format!("the pull made no progress for {} minutes", STALL_LIMIT.as_secs() / 60)
 }
 
 async fn until_stalled<F: Future<Output = Result<Sample>>>(mut sample: impl FnMut() -> F) {

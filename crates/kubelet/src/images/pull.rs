@@ -13,7 +13,8 @@ use tricorn_proto::cri;
 
 use super::access::PullRecords;
 use super::credentials::{Credential, Keyring, SecretId};
-use super::progress::{self, STALL_LIMIT};
+use super::origin::{self, Origins};
+use super::progress;
 use super::reference::Reference;
 use super::registries::{Registries, api_host, registry_name};
 use crate::config::KubeletConfig;
@@ -108,7 +109,8 @@ type PullKey = (Reference, Vec<Login>);
 /// Pulls the node's images, and knows which pods may use them.
 pub struct ImagePuller {
     cri: Cri,
-    socket: PathBuf,
+    /// The socket of the agent's own containerd. None for another runtime.
+    socket: Option<PathBuf>,
     registries: Registries,
     records_file: PathBuf,
     records: tokio::sync::Mutex<PullRecords>,
@@ -122,13 +124,21 @@ impl ImagePuller {
     /// Reads `registries.yaml` and the record of earlier pulls, and writes containerd's registry configuration.
     pub fn new(config: &KubeletConfig, cri: Cri) -> Result<Arc<Self>> {
         let registries = Registries::load(config.private_registry.as_deref())?;
+        let socket = config.runtime_endpoint.is_none().then(|| config.containerd_socket());
+        if socket.is_none() && !(registries.mirrors.is_empty() && registries.tls.is_empty()) {
+            let remedy = "move them to the runtime's own configuration, and keep only `auth`";
+            return Err(Error::Invalid(format!(
+                "`mirrors` and `tls` in registries.yaml do not work with --container-runtime-endpoint: {remedy}"
+            )));
+        }
+        std::fs::create_dir_all(config.containerd_dir()).map_err(Error::io("create", &config.containerd_dir()))?;
         registries.write_hosts(&config.registry_hosts_dir())?;
         let records_file = config.containerd_dir().join("image-pulls.json");
         let records = match std::fs::read(&records_file) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => PullRecords::default(),
             read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(Error::io("read", &records_file))?,
         };
-        let (socket, records, running) = (config.containerd_socket(), records.into(), Default::default());
+        let (records, running) = (records.into(), Default::default());
         Ok(Arc::new(Self { cri, socket, registries, records_file, records, running, failed_volumes: Default::default() }))
     }
 
@@ -136,7 +146,28 @@ impl ImagePuller {
     pub async fn allows(&self, reference: &Reference, image: &cri::Image, keyring: &Keyring) -> bool {
         let proofs: Vec<String> = logins(&self.registries, keyring, reference).iter().flat_map(Login::proofs).collect();
         let is_allowed = self.records.lock().await.allows(image, &proofs);
-        is_allowed || super::store::is_imported(&self.socket, &reference.to_string()).await
+        let Some(socket) = self.socket.as_ref().filter(|_| !is_allowed) else { return is_allowed };
+        async { Origins::connect(socket).await?.is_imported(&reference.to_string()).await }.await.unwrap_or(false)
+    }
+
+    /// Lists the node's images, and forgets the pulls of those that are gone.
+    pub async fn list(&self) -> Result<Vec<cri::Image>> {
+        let mut records = self.records.lock().await;
+        let present = self.cri.list_images("the node", cri::ListImagesRequest::default()).await?.images;
+        // Images have to be collected also when the disk is full.
+        if let Err(error) = self.update(&mut records, |records| records.retain(&present)) {
+            tracing::warn!(%error, "failed to forget the pulls of removed images");
+        }
+        Ok(present)
+    }
+
+    /// Whether the image came from registries under all of its names, and was never imported.
+    pub async fn can_pull_again(&self, image: &cri::Image) -> Result<bool> {
+        let pulled_as = self.records.lock().await.pulled_as(&image.id);
+        match &self.socket {
+            Some(socket) => Origins::connect(socket).await?.is_pulled(image, &pulled_as).await,
+            None => Ok(origin::is_recorded(image, &pulled_as)),
+        }
     }
 
     /// Pulls an image. There is no deadline while it makes progress; dropping the future cancels the pull unless another pod waits for it.
@@ -157,6 +188,9 @@ impl ImagePuller {
 
     async fn try_logins(&self, reference: &Reference, logins: &[Login]) -> Result<cri::Image, String> {
         let hosts: Vec<&str> = hosts(&self.registries, reference).collect();
+        if let Err(error) = self.preserve_import(&reference.to_string()).await {
+            tracing::warn!(%error, "failed to check whether an image was imported before it is pulled");
+        }
         let mut errors = Vec::new();
         for login in logins.iter().map(Some).chain(logins.is_empty().then_some(None)) {
             let error = match self.attempt(reference, login).await {
@@ -176,6 +210,15 @@ impl ImagePuller {
         Err(errors.join("; "))
     }
 
+    async fn preserve_import(&self, name: &str) -> Result<()> {
+        let Some(socket) = &self.socket else { return Ok(()) };
+        let Some(image) = self.cri.image(name).await? else { return Ok(()) };
+        if self.records.lock().await.pulled_as(&image.id).contains(name) {
+            return Ok(());
+        }
+        Origins::connect(socket).await?.preserve_import(name, &image).await
+    }
+
     async fn attempt(&self, reference: &Reference, login: Option<&Login>) -> Result<cri::Image> {
         let name = reference.to_string();
         let proofs = login.map(Login::proofs).unwrap_or_default();
@@ -187,9 +230,7 @@ impl ImagePuller {
         }
         let id = tokio::select! {
             pulled = self.cri.pull_image(&name, login.map(Login::auth)) => pulled?,
-            () = progress::stalled(&self.socket) => {
-                return Err(Error::Invalid(format!("the pull made no progress for {} minutes", STALL_LIMIT.as_secs() / 60)));
-            }
+            cause = progress::stalled(self.socket.as_deref()) => return Err(Error::Invalid(cause)),
         };
         let image = self.cri.image(&id).await?.ok_or_else(|| Error::Invalid("the image was removed right after its pull".into()))?;
         self.update(&mut *self.records.lock().await, |records| records.pulled(&name, &image.id, &proofs))?;
@@ -236,6 +277,23 @@ configs:
         assert_eq!(attempts("busybox", &secrets), [mirror, "hub https://registry-1.docker.io"]);
         assert_eq!(attempts("other.test/a", &secrets), [mirror]);
         assert_eq!(attempts("m.test:5000/a", &[]), [mirror]);
+    }
+
+    #[tokio::test]
+    async fn another_runtime_takes_credentials_but_no_mirrors() {
+        let root = tempfile::tempdir().unwrap();
+        let (file, socket) = (root.path().join("registries.yaml"), root.path().join("cri.sock"));
+        let config = KubeletConfig {
+            private_registry: Some(file.clone()),
+            runtime_endpoint: Some(socket.clone()),
+            ..crate::testing::config(root.path())
+        };
+        let refusal = |yaml| {
+            std::fs::write(&file, yaml).unwrap();
+            ImagePuller::new(&config, Cri::new(&socket)).err().map(|error| error.to_string())
+        };
+        assert!(refusal(YAML).unwrap().contains("do not work with --container-runtime-endpoint"));
+        assert_eq!(refusal("configs: {r.test: {auth: {username: node, password: p}}}"), None);
     }
 
     #[test]

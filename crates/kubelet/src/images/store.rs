@@ -6,18 +6,19 @@ use std::io::{Cursor, Read, Seek, SeekFrom};
 use std::path::Path;
 
 use containerd_client::services::v1 as api;
-use containerd_client::tonic::{Code, Request, transport::Channel};
+use containerd_client::tonic::{Code, Request, Status, transport::Channel};
 use containerd_client::types::Descriptor;
 
 use super::archive::{self, Archive, Blob};
+use super::origin::IMPORTED;
 use super::pause;
 use crate::error::{Error, Result};
 use crate::runtime::api::{connect, in_namespace};
 
 const CHUNK_BYTES: usize = 1 << 20;
 const LEASE_SECONDS: u64 = 3600;
-/// Marks a name that the node's administrator has imported. A pull of that name replaces the labels.
-const IMPORTED: &str = "tricorn.dev/imported";
+/// The label with which containerd's CRI reports an image as pinned.
+const PINNED: &str = "io.cri-containerd.pinned";
 
 /// Imports an image archive (OCI layout or docker archive, gzip-compressed or not) through containerd's socket.
 /// Returns the names of the images. `source` names the archive in errors.
@@ -40,11 +41,13 @@ pub async fn import_pause(socket: &Path) -> Result<()> {
     import_plain(socket, pause::IMAGE, Cursor::new(pause::archive()?)).await.map(drop)
 }
 
-/// Whether the image of this complete name was imported. Every pod may use it then, also if it was pulled with a Secret before.
-pub(super) async fn is_imported(socket: &Path, name: &str) -> bool {
-    let Ok(channel) = connect(socket).await else { return false };
-    let found = api::images_client::ImagesClient::new(channel).get(in_namespace(api::GetImageRequest { name: name.to_owned() })).await;
-    found.is_ok_and(|found| found.into_inner().image.is_some_and(|image| image.labels.contains_key(IMPORTED)))
+/// Adds labels to a blob, and keeps its others.
+pub(super) async fn label_blob(channel: Channel, digest: &str, labels: HashMap<String, String>) -> Result<(), Status> {
+    let request = api::UpdateRequest {
+        update_mask: Some(prost_types::FieldMask { paths: labels.keys().map(|key| format!("labels.{key}")).collect() }),
+        info: Some(api::Info { digest: digest.to_owned(), labels, ..Default::default() }),
+    };
+    api::content_client::ContentClient::new(channel).update(in_namespace(request)).await.map(drop)
 }
 
 /// A temporary file without a name, so that a crash leaves nothing behind.
@@ -102,8 +105,11 @@ impl Writer {
     async fn blob<R: Read + Seek>(&mut self, archive: &mut Archive<R>, blob: &Blob) -> Result<()> {
         let mut content = api::content_client::ContentClient::new(self.channel.clone());
         let info = api::InfoRequest { digest: blob.digest.clone() };
+        let labels: HashMap<_, _> = blob.labels.clone().into_iter().chain([(IMPORTED.to_owned(), "true".to_owned())]).collect();
         if content.info(self.request(info)).await.is_ok() {
-            return self.relabel(blob).await;
+            // It may have been pulled, or have come from an image without these references.
+            let labelled = label_blob(self.channel.clone(), &blob.digest, labels).await;
+            return labelled.map_err(Error::runtime("label blob of image archive", &self.source));
         }
         let reference = format!("tricorn-{}-{}", self.lease, blob.digest);
         let (send, receive) = tokio::sync::mpsc::channel(4);
@@ -111,7 +117,7 @@ impl Writer {
         let answers = tokio::spawn(async move {
             let mut answers = content.write(request).await?.into_inner();
             while answers.message().await?.is_some() {}
-            Ok::<_, containerd_client::tonic::Status>(())
+            Ok::<_, Status>(())
         });
         let mut position = 0;
         let mut buffer = vec![0; CHUNK_BYTES];
@@ -125,7 +131,7 @@ impl Writer {
                 expected: blob.digest.clone(),
                 offset: position as i64,
                 data: buffer[..read].to_vec(),
-                labels: blob.labels.clone().into_iter().collect(),
+                labels: labels.clone(),
             };
             position += read as u64;
             if send.send(message).await.is_err() || last {
@@ -140,24 +146,9 @@ impl Writer {
         }
     }
 
-    /// Adds the garbage collection labels to an existing blob, which may have come from an image without these references.
-    async fn relabel(&self, blob: &Blob) -> Result<()> {
-        if blob.labels.is_empty() {
-            return Ok(());
-        }
-        let request = api::UpdateRequest {
-            info: Some(api::Info { digest: blob.digest.clone(), labels: blob.labels.clone().into_iter().collect(), ..Default::default() }),
-            update_mask: Some(prost_types::FieldMask { paths: blob.labels.keys().map(|key| format!("labels.{key}")).collect() }),
-        };
-        api::content_client::ContentClient::new(self.channel.clone())
-            .update(self.request(request))
-            .await
-            .map_err(Error::runtime("label blob of image archive", &self.source))?;
-        Ok(())
-    }
-
     async fn image(&self, named: &archive::ImageName) -> Result<()> {
         let mut images = api::images_client::ImagesClient::new(self.channel.clone());
+        let pinned = (named.name == pause::IMAGE).then_some((PINNED, "pinned"));
         let image = api::Image {
             name: named.name.clone(),
             target: Some(Descriptor {
@@ -166,7 +157,7 @@ impl Writer {
                 size: named.size as i64,
                 ..Default::default()
             }),
-            labels: HashMap::from([(IMPORTED.to_owned(), "true".to_owned())]),
+            labels: pinned.into_iter().chain([(IMPORTED, "true")]).map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
             ..Default::default()
         };
         let create = api::CreateImageRequest { image: Some(image.clone()), ..Default::default() };

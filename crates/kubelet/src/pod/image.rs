@@ -86,6 +86,7 @@ async fn get(
     };
     let reference = Reference::parse(name)
         .map_err(|error| fail("InspectFailed", "InvalidImageName", format!("Failed to parse image name {name:?}: {error}")))?;
+    context.image_gc.wait_for_removal(&reference).await;
     if policy != "Always" {
         let present = context.cri.image(name).await;
         let present =
@@ -96,6 +97,7 @@ async fn get(
                 || context.images.allows(&reference, &image, &keyring(context, pod).await).await)
         {
             event(Normal, "Pulled", format!("Container image {name:?} already present on machine and can be accessed by the pod"));
+            context.image_gc.record_use(&image);
             return Ok(image);
         }
     }
@@ -117,6 +119,7 @@ async fn get(
         Ok(image) => {
             let seconds = started.elapsed().as_secs_f64();
             event(Normal, "Pulled", format!("Successfully pulled image {name:?} in {seconds:.3}s. Image size: {} bytes.", image.size));
+            context.image_gc.record_use(&image);
             Ok(image)
         }
         Err(error) => {
@@ -164,6 +167,28 @@ pub fn record_failure(sync_state: &mut SyncState, container: &Container, waiting
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cri::fake::FakeRuntime;
+    use crate::testing;
+
+    #[tokio::test]
+    async fn a_volume_follows_its_pull_policy_and_backs_off() {
+        let root = tempfile::tempdir().unwrap();
+        let context = testing::context(testing::config(root.path()), testing::unreachable_api());
+        let runtime = FakeRuntime::serve(&context.config.runtime_socket());
+        let reason = async |name: &str, policy: &str| {
+            let volume = ImageVolumeSource { reference: Some(name.into()), pull_policy: Some(policy.into()) };
+            ensure_volume(&context, &Pod::default(), &volume).await.err().map(|waiting| waiting.reason).unwrap_or_default()
+        };
+        assert_eq!(reason("r.test/A", "Always").await, "InvalidImageName");
+        assert_eq!(reason("r.test/a", "Never").await, "ErrImageNeverPull");
+        for policy in ["IfNotPresent", "IfNotPresent", "Never"] {
+            assert_eq!(reason("r.test/a", policy).await, "");
+        }
+        runtime.fail("PullImage", tonic::Status::not_found("not found"));
+        assert_eq!(reason("r.test/a", "Always").await, ERR_IMAGE_PULL);
+        assert_eq!(reason("r.test/a", "Always").await, IMAGE_PULL_BACK_OFF);
+        assert_eq!(runtime.calls("PullImage"), ["r.test/a:latest"; 2]);
+    }
 
     #[test]
     fn the_back_off_doubles_and_ends_when_the_image_is_changed() {

@@ -1,42 +1,47 @@
-//! Configures, starts and supervises the node's containerd.
+//! Starts and supervises the node's own containerd.
 
-use std::os::unix::process::CommandExt;
-use std::path::Path;
+mod configuration;
+mod handlers;
+mod log;
+mod state;
+
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use tokio::process::{Child, Command};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tricorn_net::Backoff;
 use tricorn_proto::cri;
 
+use self::configuration::Settings;
+use super::info::{RuntimeInfo, Version, host_has_selinux};
+use super::{READY_TIMEOUT, processes, wait_until_ready};
+use crate::cgroup::Driver;
 use crate::config::KubeletConfig;
 use crate::cri::Cri;
 use crate::error::{Error, Result};
-use crate::images::pause;
 
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 /// The back-off is reset once containerd has run this long.
 const STABLE_RUN_TIME: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long containerd may take from its start to serving CRI.
-pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The snapshotter for image layers.
 pub const SNAPSHOTTER: &str = "overlayfs";
 /// The longest path that fits in a Unix socket address.
 const SOCKET_PATH_LIMIT_BYTES: usize = 107;
+const OLDEST_VERSION: Version = Version(1, 6);
 
 /// A running containerd. Dropping it cancels the supervisor, which stops the process.
 #[derive(Debug)]
 pub struct Containerd {
-    stop: CancellationToken,
-    supervisor: Option<tokio::task::JoinHandle<()>>,
+    stop: DropGuard,
+    supervisor: tokio::task::JoinHandle<()>,
 }
 
 impl Containerd {
     /// Writes the configuration, starts the process and waits until it serves CRI.
-    pub async fn start(config: &KubeletConfig, cri: &Cri) -> Result<Self> {
-        let directory = config.containerd_dir();
+    pub async fn start(config: &KubeletConfig, driver: Driver, cri: &Cri) -> Result<(Self, RuntimeInfo)> {
         let socket = config.containerd_socket();
         if socket.as_os_str().len() + ".ttrpc".len() > SOCKET_PATH_LIMIT_BYTES {
             return Err(Error::Invalid(format!(
@@ -44,81 +49,105 @@ impl Containerd {
                 socket.display()
             )));
         }
-        for path in [&directory, &config.cni_conf_dir] {
+        for path in [&config.containerd_dir(), &config.cni_conf_dir] {
             std::fs::create_dir_all(path).map_err(Error::io("create", path))?;
         }
-        let file = directory.join("config.toml");
-        std::fs::write(&file, configuration(config, may_lower_oom_score())).map_err(Error::io("write", &file))?;
-        super::cleanup::kill_stale_containerd(config);
-        let child = spawn(config, &file)?;
-        let stop = CancellationToken::new();
-        let supervisor = tokio::spawn(supervise(config.clone(), child, stop.clone()));
-        let running = Self { stop, supervisor: Some(supervisor) };
-        running.ready(cri, &directory).await?;
-        Ok(running)
-    }
+        processes::kill_stale_containerd(config).await;
+        let state_dir = state::prepare(config, &processes::shims(config))?;
+        let is_state_reachable = state::is_reachable_by_all(&state_dir);
+        let log_file = config.containerd_dir().join("containerd.log");
+        let log = log::start(&log_file).map_err(Error::io("open", &log_file))?;
+        let launcher = Launcher { config: config.clone(), driver, state_dir, log };
+        let (child, stop) = (launcher.spawn().await?, CancellationToken::new());
+        let running = Self { supervisor: tokio::spawn(supervise(launcher, child, stop.clone())), stop: stop.drop_guard() };
 
-    async fn ready(&self, cri: &Cri, directory: &Path) -> Result<()> {
-        let deadline = Instant::now() + READY_TIMEOUT;
-        loop {
-            match cri.version("containerd", cri::VersionRequest::default()).await {
-                Ok(_) => return Ok(()),
-                Err(error) if Instant::now() > deadline => {
-                    return Err(Error::Invalid(format!(
-                        "containerd was not ready within {} s (see {}): {error}",
-                        READY_TIMEOUT.as_secs(),
-                        directory.join("containerd.log").display()
-                    )));
-                }
-                Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
-            }
+        let version = wait_until_ready(cri).await.map_err(|error| {
+            Error::Invalid(format!("containerd was not ready within {} s (see {}): {error}", READY_TIMEOUT.as_secs(), log_file.display()))
+        })?;
+        let status = cri.status("containerd", cri::StatusRequest { verbose: true }).await?;
+        let mut info = RuntimeInfo::new(version, &status, driver, host_has_selinux());
+        for features in info.handlers.iter_mut().flat_map(|handlers| handlers.values_mut()) {
+            features.user_namespaces &= is_state_reachable;
         }
+        Ok((running, info))
     }
 
     /// Stops containerd and waits for it to exit. Containers keep running under their shims.
-    pub async fn stop(mut self) {
-        self.stop.cancel();
-        if let Some(supervisor) = self.supervisor.take() {
-            let _ = supervisor.await;
-        }
+    pub async fn stop(self) {
+        drop(self.stop);
+        let _ = self.supervisor.await;
     }
 }
 
-impl Drop for Containerd {
-    fn drop(&mut self) {
-        self.stop.cancel();
+/// The file that containerd is started with.
+pub fn configuration_file(config: &KubeletConfig) -> PathBuf {
+    config.containerd_dir().join("config.toml")
+}
+
+struct Launcher {
+    config: KubeletConfig,
+    driver: Driver,
+    state_dir: PathBuf,
+    log: std::io::PipeWriter,
+}
+
+impl Launcher {
+    /// Writes the configuration each time, since a package upgrade may have replaced the program.
+    async fn spawn(&self) -> Result<Child> {
+        let Self { config, driver, state_dir, log } = self;
+        let program = std::path::absolute(&config.containerd).map_err(Error::io("resolve", &config.containerd))?;
+        let runc = std::path::absolute(&config.runc).map_err(Error::io("resolve", &config.runc))?;
+        let search_path = handlers::search_path(&program, &runc, &std::env::var_os("PATH").unwrap_or_default());
+        let settings = Settings {
+            version: installed_version(&program).await?,
+            driver: *driver,
+            state_dir,
+            handlers: handlers::find(&runc, &search_path),
+            has_selinux: host_has_selinux(),
+            may_lower_oom_score: may_lower_oom_score(),
+        };
+        let file = configuration_file(config);
+        settings
+            .to_toml(config)
+            .map_err(std::io::Error::other)
+            .and_then(|text| std::fs::write(&file, text))
+            .map_err(Error::io("write", &file))?;
+
+        let start = || {
+            let mut command = Command::new(&program);
+            command.arg("--config").arg(&file).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log.try_clone()?);
+            command.env("PATH", std::env::join_paths(&search_path).map_err(std::io::Error::other)?);
+            // containerd and runc would report to systemd in the agent's name.
+            command.env_remove("NOTIFY_SOCKET");
+            // A process group of its own, so that a terminal's Ctrl-C reaches the agent alone.
+            command.process_group(0).kill_on_drop(true).spawn()
+        };
+        start().map_err(Error::io("start", &program))
     }
 }
 
-async fn supervise(config: KubeletConfig, mut child: Child, stop: CancellationToken) {
-    let file = config.containerd_dir().join("config.toml");
+async fn supervise(launcher: Launcher, mut child: Child, stop: CancellationToken) {
     let mut restarts = 0_u32;
     loop {
         let started = Instant::now();
-        tokio::select! {
-            () = stop.cancelled() => return terminate(child).await,
-            exit = child.wait() => {
-                let status = exit.map_or_else(|error| error.to_string(), |status| status.to_string());
-                tracing::warn!(status, "containerd exited; restarting it");
-            }
-        }
+        let Some(exit) = stop.run_until_cancelled(child.wait()).await else { return terminate(child).await };
+        let status = exit.map_or_else(|error| error.to_string(), |status| status.to_string());
+        tracing::warn!(status, "containerd exited; restarting it");
         if started.elapsed() > STABLE_RUN_TIME {
             restarts = 0;
         }
-        loop {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(RESTART_BACKOFF.delay(restarts)) => {}
-            }
+        child = loop {
+            let restart = async {
+                tokio::time::sleep(RESTART_BACKOFF.delay(restarts)).await;
+                launcher.spawn().await
+            };
+            let Some(spawned) = stop.run_until_cancelled(restart).await else { return };
             restarts = restarts.saturating_add(1);
-            match spawn(&config, &file) {
-                Ok(next) => {
-                    child = next;
-                    break;
-                }
+            match spawned {
+                Ok(next) => break next,
                 Err(error) => tracing::error!(%error, "failed to restart containerd; retrying"),
             }
-        }
+        };
     }
 }
 
@@ -131,16 +160,21 @@ async fn terminate(mut child: Child) {
     }
 }
 
-fn spawn(config: &KubeletConfig, file: &Path) -> Result<Child> {
-    let log = config.containerd_dir().join("containerd.log");
-    let output = std::fs::OpenOptions::new().create(true).append(true).open(&log).map_err(Error::io("open", &log))?;
-    let errors = output.try_clone().map_err(Error::io("open", &log))?;
-    let mut command = std::process::Command::new(&config.containerd);
-    command.arg("--config").arg(file).stdin(Stdio::null()).stdout(output).stderr(errors);
-    // A process group of its own, so that a terminal's Ctrl-C reaches the agent alone.
-    command.process_group(0);
-    let mut command = Command::from(command);
-    command.kill_on_drop(true).spawn().map_err(Error::io("start", &config.containerd))
+async fn installed_version(program: &Path) -> Result<Version> {
+    let output = tokio::time::timeout(READY_TIMEOUT, Command::new(program).arg("--version").kill_on_drop(true).output()).await;
+    let output = output.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(Error::io("get the version of", program))?;
+    supported_version(String::from_utf8_lossy(&output.stdout).trim()).map_err(|cause| {
+        Error::Invalid(format!("{}: {cause}; install containerd 1.6 or later, or name it with --containerd", program.display()))
+    })
+}
+
+/// Reads `containerd PACKAGE VERSION REVISION`.
+fn supported_version(line: &str) -> Result<Version, String> {
+    match line.split_whitespace().nth(2).and_then(Version::parse) {
+        Some(version) if version >= OLDEST_VERSION => Ok(version),
+        Some(Version(major, minor)) => Err(format!("version {major}.{minor} is too old")),
+        None => Err(format!("there is no version in {line:?}")),
+    }
 }
 
 /// Whether this process may lower an out-of-memory score: CAP_SYS_RESOURCE, number 24.
@@ -153,61 +187,16 @@ fn may_lower_oom_score() -> bool {
         .is_some_and(|mask| mask & 1 << 24 != 0)
 }
 
-/// A path as a TOML string, whose escapes are those of JSON.
-pub fn toml_path(path: &Path) -> String {
-    serde_json::Value::from(path.to_string_lossy()).to_string()
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// containerd's configuration file, version 2.
-pub fn configuration(config: &KubeletConfig, may_lower_oom_score: bool) -> String {
-    let directory = config.containerd_dir();
-    format!(
-        r#"version = 2
-root = {root}
-state = {state}
-disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.v1.aufs", "io.containerd.snapshotter.v1.btrfs", "io.containerd.snapshotter.v1.devmapper", "io.containerd.snapshotter.v1.zfs", "io.containerd.tracing.processor.v1.otlp", "io.containerd.internal.v1.tracing"]
-
-[grpc]
-  address = {socket}
-
-[plugins."io.containerd.grpc.v1.cri"]
-  sandbox_image = "{pause}"
-  stream_server_address = "127.0.0.1"
-  stream_server_port = "0"
-  restrict_oom_score_adj = {restrict}
-  netns_mounts_under_state_dir = true
-  enable_unprivileged_icmp = true
-  enable_unprivileged_ports = true
-
-  [plugins."io.containerd.grpc.v1.cri".registry]
-    config_path = {registry_hosts}
-
-  [plugins."io.containerd.grpc.v1.cri".cni]
-    bin_dir = {cni_bin}
-    conf_dir = {cni_conf}
-    max_conf_num = 1
-
-  [plugins."io.containerd.grpc.v1.cri".containerd]
-    snapshotter = "{SNAPSHOTTER}"
-    default_runtime_name = "runc"
-
-    [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
-      runtime_type = "io.containerd.runc.v2"
-
-      [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]
-        BinaryName = {runc}
-        Root = {runc_root}
-        SystemdCgroup = false
-"#,
-        root = toml_path(&config.containerd_root()),
-        state = toml_path(&directory.join("state")),
-        socket = toml_path(&config.containerd_socket()),
-        pause = pause::IMAGE,
-        restrict = !may_lower_oom_score,
-        registry_hosts = toml_path(&config.registry_hosts_dir()),
-        cni_bin = toml_path(&config.cni_bin_dir),
-        cni_conf = toml_path(&config.cni_conf_dir),
-        runc = toml_path(&config.runc),
-        runc_root = toml_path(&directory.join("runc")),
-    )
+    #[test]
+    fn the_version_is_read_from_every_distributions_build() {
+        assert_eq!(supported_version("containerd github.com/containerd/containerd 1.6.20~ds1 1.6.20~ds1-1"), Ok(Version(1, 6)));
+        assert_eq!(supported_version("containerd containerd.io v2.1.4 75cb2b7"), Ok(Version(2, 1)));
+        assert_eq!(supported_version("containerd github.com/containerd/containerd/v2 2.3.9+unknown"), Ok(Version(2, 3)));
+        assert_eq!(supported_version("containerd containerd.io 1.4.13 9cc6152"), Err("version 1.4 is too old".into()));
+        assert!(supported_version("").is_err());
+    }
 }

@@ -1,7 +1,8 @@
-//! Subscribes to containerd's task events, so that pod workers react at once when a container starts or exits. The pod manager's periodic
-//! relist covers the events that are lost.
+//! Subscribes to containerd's task events, so that pod workers react at once when a container exits. Any other runtime is listed every
+//! second instead: CRI's own event stream is optional, and off by default.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use containerd_client::services::v1::SubscribeRequest;
@@ -12,10 +13,14 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::api::{NAMESPACE, connect};
+use crate::context::Context;
 
-const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+/// How often the containers are listed while there is no stream.
+const RELIST_INTERVAL: Duration = Duration::from_secs(1);
+const EXIT_TOPIC: &str = "/tasks/exit";
+const OOM_TOPIC: &str = "/tasks/oom";
 
-/// The fields that are needed from containerd's `TaskStart`, `TaskExit` and `TaskOOM` events. Only in `TaskExit` is field 2 a process ID.
+/// The fields that are needed from containerd's `TaskExit` and `TaskOOM` events.
 #[derive(Clone, PartialEq, Message)]
 struct TaskEvent {
     #[prost(string, tag = "1")]
@@ -27,57 +32,50 @@ struct TaskEvent {
 /// An event for the pod manager.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RuntimeEvent {
-    /// The container or sandbox has started, or has run out of memory.
+    /// The container or sandbox has run out of memory.
     Changed(String),
     /// The container or sandbox has exited. CRI learns this from the same stream, and may briefly still report it as running.
     Exited(String),
-    /// The stream was interrupted, so events may have been lost.
+    /// There is no stream, so events may have been lost.
     Interrupted,
 }
 
 /// Forwards events, and reconnects after errors, until cancelled.
-pub async fn subscribe(context: std::sync::Arc<crate::context::Context>, events: mpsc::Sender<RuntimeEvent>, stop: CancellationToken) {
-    let socket = context.config.containerd_socket();
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            result = stream(&socket, &events) => {
-                if let Err(error) = result {
-                    tracing::debug!(error, "containerd's event stream failed; reconnecting");
-                }
+pub async fn subscribe(context: Arc<Context>, events: mpsc::Sender<RuntimeEvent>, stop: CancellationToken) {
+    let socket = context.config.runtime_socket();
+    let forward = async {
+        loop {
+            if context.runtime.name == "containerd"
+                && let Err(error) = stream(&socket, &events).await
+            {
+                tracing::debug!(error, "containerd's event stream failed; reconnecting");
+            }
+            tokio::time::sleep(RELIST_INTERVAL).await;
+            // After the pause, so that the relist covers it.
+            if events.send(RuntimeEvent::Interrupted).await.is_err() {
+                return;
             }
         }
-        if events.send(RuntimeEvent::Interrupted).await.is_err() {
-            return;
-        }
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(RECONNECT_DELAY) => {}
-        }
-    }
+    };
+    stop.run_until_cancelled(forward).await;
 }
 
 async fn stream(socket: &Path, events: &mpsc::Sender<RuntimeEvent>) -> Result<(), String> {
     let channel = connect(socket).await.map_err(|error| error.to_string())?;
-    let request = SubscribeRequest { filters: vec![format!(r#"namespace=={NAMESPACE},topic~="^/tasks/""#)] };
+    let request =
+        SubscribeRequest { filters: [EXIT_TOPIC, OOM_TOPIC].map(|topic| format!("namespace=={NAMESPACE},topic=={topic:?}")).into() };
     let mut stream =
         EventsClient::new(channel).subscribe(Request::new(request)).await.map_err(|status| status.message().to_owned())?.into_inner();
     while let Some(envelope) = stream.message().await.map_err(|status| status.message().to_owned())? {
-        if !matches!(envelope.topic.as_str(), "/tasks/start" | "/tasks/exit" | "/tasks/oom") {
-            continue;
-        }
-        let Some(event) = envelope.event else { continue };
-        let Ok(event) = TaskEvent::decode(event.value.as_slice()) else { continue };
-        // Probe and exec processes have exit events too.
-        if envelope.topic == "/tasks/exit" && event.process != event.container_id {
-            continue;
-        }
+        let Some(event) = envelope.event.and_then(|event| TaskEvent::decode(event.value.as_slice()).ok()) else { continue };
         let event = match envelope.topic.as_str() {
-            "/tasks/exit" => RuntimeEvent::Exited(event.container_id),
-            _ => RuntimeEvent::Changed(event.container_id),
+            // Probe and exec processes have exit events too.
+            EXIT_TOPIC if event.process == event.container_id => RuntimeEvent::Exited(event.container_id),
+            OOM_TOPIC => RuntimeEvent::Changed(event.container_id),
+            _ => continue,
         };
         if events.send(event).await.is_err() {
-            return Ok(());
+            break;
         }
     }
     Ok(())

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 use tricorn_kubelet::images;
+use tricorn_kubelet::runtime::external_endpoint;
 use tricorn_testbed::StateFile;
 
 /// Import, list and remove the container images of workers
@@ -114,12 +115,20 @@ async fn remove(workers: &[Worker], names: &[String]) -> Result<()> {
 /// The worker that owns `data_dir`, or all workers of the local cluster in it.
 fn workers(data_dir: &Path) -> Result<Vec<Worker>> {
     let socket = |dir: &Path| dir.join("agent/containerd/c.sock");
-    if socket(data_dir).exists() {
-        return Ok(vec![(data_dir.display().to_string(), socket(data_dir))]);
+    let worker = |name: String, dir: &Path| match external_endpoint(&dir.join("agent")) {
+        None => Ok((name, socket(dir))),
+        Some(endpoint) => bail!(
+            "{name} uses the container runtime at {}: manage its images with `crictl`, `ctr -n k8s.io images` or `podman`",
+            endpoint.display()
+        ),
+    };
+    let (name, own_socket) = worker(data_dir.display().to_string(), data_dir)?;
+    if own_socket.exists() {
+        return Ok(vec![(name, own_socket)]);
     }
     let file = StateFile::new(data_dir)?;
     let state = file.read()?;
-    let workers: Vec<_> = state.workers().map(|worker| (worker.name.clone(), socket(&file.dir().join(&worker.name)))).collect();
+    let workers = state.workers().map(|host| worker(host.name.clone(), &file.dir().join(&host.name))).collect::<Result<Vec<_>>>()?;
     if workers.is_empty() {
         bail!("the cluster in {} has no workers", data_dir.display());
     }
