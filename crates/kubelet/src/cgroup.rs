@@ -1,16 +1,37 @@
 //! The parent cgroups of containers: one tree for the node, with a cgroup for each QoS class and each pod. The runtime creates the
-//! containers' own cgroups. Both cgroup v1 and v2 are supported.
+//! containers' own cgroups.
+//!
+//! A *group* is the name of a cgroup, such as `/tricorn/w1/kubepods`. The [`Driver`] turns it into a *path* below a mount point.
 
-use std::path::{Path, PathBuf};
+mod driver;
+mod hierarchy;
+mod removal;
+mod systemd;
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+pub use driver::Driver;
+pub(crate) use hierarchy::Hierarchy;
+pub use removal::remove;
+use systemd::Systemd;
+use tricorn_net::Backoff;
 
 use crate::error::{Error, Result};
+use crate::metrics::{self, Event};
 
-const MOUNT: &str = "/sys/fs/cgroup";
-/// The cgroup v1 controllers in which the kubelet creates its cgroups.
-const CONTROLLERS: [&str; 6] = ["cpu", "cpuacct", "cpuset", "memory", "pids", "freezer"];
+/// The CFS period.
+pub const CPU_PERIOD_MICROSECONDS: i64 = 100_000;
+/// The value of a limit that does not restrict.
+pub const UNLIMITED: i64 = i64::MAX;
+const MIN_SHARES: u64 = 2;
+const MAX_SHARES: u64 = 262_144;
+/// How long killed processes get to leave their cgroup.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
+const REMOVAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
 
 /// The limits of one cgroup. A limit that is `None` is left as it is.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Limits {
     /// The relative CPU weight, in cgroup v1 shares.
     pub cpu_shares: Option<u64>,
@@ -18,123 +39,15 @@ pub struct Limits {
     pub cpu_quota: Option<i64>,
     /// The memory limit.
     pub memory_bytes: Option<i64>,
-}
-
-/// The CFS period.
-pub const CPU_PERIOD_MICROSECONDS: i64 = 100_000;
-
-fn unified() -> bool {
-    Path::new(MOUNT).join("cgroup.controllers").exists()
-}
-
-fn write(path: &Path, value: &str) -> Result<()> {
-    std::fs::write(path, value).map_err(Error::io("write", path))
-}
-
-/// Creates the group (and its parents) and sets its limits.
-pub fn ensure(group: &str, limits: Limits) -> Result<()> {
-    if unified() { ensure_v2(group, limits) } else { ensure_v1(group, limits) }
-}
-
-fn ensure_v1(group: &str, limits: Limits) -> Result<()> {
-    for controller in CONTROLLERS {
-        let base = Path::new(MOUNT).join(controller);
-        if !base.is_dir() {
-            continue;
-        }
-        let mut path = base.clone();
-        for part in group.split('/').filter(|part| !part.is_empty()) {
-            let parent = path.clone();
-            path.push(part);
-            std::fs::create_dir_all(&path).map_err(Error::io("create cgroup", &path))?;
-            if controller == "cpuset" {
-                inherit(&parent, &path, "cpuset.cpus")?;
-                inherit(&parent, &path, "cpuset.mems")?;
-            }
-        }
-        match controller {
-            "cpu" => {
-                if let Some(shares) = limits.cpu_shares {
-                    write(&path.join("cpu.shares"), &shares.to_string())?;
-                }
-                if let Some(quota) = limits.cpu_quota {
-                    write(&path.join("cpu.cfs_period_us"), &CPU_PERIOD_MICROSECONDS.to_string())?;
-                    write(&path.join("cpu.cfs_quota_us"), &quota.to_string())?;
-                }
-            }
-            "memory" => {
-                if let Some(bytes) = limits.memory_bytes {
-                    write(&path.join("memory.limit_in_bytes"), &bytes.to_string())?;
-                }
-            }
-            _ => {}
-        }
-    }
-    Ok(())
-}
-
-/// A v1 cpuset with empty `cpus` or `mems` accepts no process, so it gets the value of its parent.
-fn inherit(parent: &Path, child: &Path, file: &str) -> Result<()> {
-    let own = child.join(file);
-    let current = std::fs::read_to_string(&own).map_err(Error::io("read", &own))?;
-    if current.trim().is_empty() {
-        let theirs = parent.join(file);
-        let value = std::fs::read_to_string(&theirs).map_err(Error::io("read", &theirs))?;
-        write(&own, value.trim())?;
-    }
-    Ok(())
-}
-
-fn ensure_v2(group: &str, limits: Limits) -> Result<()> {
-    let mut path = PathBuf::from(MOUNT);
-    for part in group.split('/').filter(|part| !part.is_empty()) {
-        for controller in ["cpu", "cpuset", "memory", "pids"] {
-            // A controller that is not delegated to this cgroup is skipped.
-            let _ = std::fs::write(path.join("cgroup.subtree_control"), format!("+{controller}"));
-        }
-        path.push(part);
-        std::fs::create_dir_all(&path).map_err(Error::io("create cgroup", &path))?;
-    }
-    if let Some(shares) = limits.cpu_shares {
-        // The documented mapping of 2..262144 shares to a weight of 1..10000.
-        let weight = 1 + ((shares.clamp(2, 262_144) - 2) * 9999) / 262_142;
-        write(&path.join("cpu.weight"), &weight.to_string())?;
-    }
-    if let Some(quota) = limits.cpu_quota {
-        let quota = if quota < 0 { "max".to_owned() } else { quota.to_string() };
-        write(&path.join("cpu.max"), &format!("{quota} {CPU_PERIOD_MICROSECONDS}"))?;
-    }
-    if let Some(bytes) = limits.memory_bytes {
-        write(&path.join("memory.max"), &bytes.to_string())?;
-    }
-    Ok(())
-}
-
-/// Removes a cgroup and its descendants, except for those that still have processes.
-pub fn remove(group: &str) {
-    let bases = if unified() {
-        vec![PathBuf::from(MOUNT)]
-    } else {
-        std::fs::read_dir(MOUNT).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
-    };
-    for base in bases {
-        remove_tree(&base.join(group.trim_start_matches('/')));
-    }
-}
-
-fn remove_tree(path: &Path) {
-    for entry in std::fs::read_dir(path).into_iter().flatten().flatten() {
-        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            remove_tree(&entry.path());
-        }
-    }
-    // A cgroup is removed by `rmdir` alone. Its files cannot be unlinked.
-    let _ = std::fs::remove_dir(path);
+    /// The most processes and threads.
+    pub pids: Option<i64>,
+    /// Bytes of huge pages, by the kernel's name of the page size, such as `2MB`.
+    pub huge_pages: Vec<(String, i64)>,
 }
 
 /// CPU shares for a request in millicores.
 pub fn shares(milli_cpu: i64) -> u64 {
-    if milli_cpu <= 0 { 2 } else { ((milli_cpu.saturating_mul(1024) / 1000) as u64).clamp(2, 262_144) }
+    ((milli_cpu.max(0).saturating_mul(1024) / 1000) as u64).clamp(MIN_SHARES, MAX_SHARES)
 }
 
 /// CPU quota in a period for a limit in millicores; zero is no limit.
@@ -143,27 +56,96 @@ pub fn quota(milli_cpu: i64) -> i64 {
     if milli_cpu <= 0 { 0 } else { milli_cpu.saturating_mul(CPU_PERIOD_MICROSECONDS / 1000).clamp(1000, (1 << 44) - 1) }
 }
 
-/// Who creates cgroups.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Driver {
-    /// The kubelet and runc write to the cgroup file system.
-    #[default]
-    Cgroupfs,
-    /// They ask systemd for slices and scopes.
-    Systemd,
+/// The cgroup v2 weight for CPU shares. It is linear, as in upstream's kubelet. Newer runtimes use a curve, but only for containers, whose
+/// weights count within their pod.
+fn weight(shares: u64) -> u64 {
+    1 + (shares.clamp(MIN_SHARES, MAX_SHARES) - MIN_SHARES) * 9999 / (MAX_SHARES - MIN_SHARES)
 }
 
-impl Driver {
-    /// The driver for the agent's own containerd.
-    pub fn choose(config: &crate::KubeletConfig) -> Result<Self> {
-        Ok(config.resources.cgroup_driver.unwrap_or_default()) // SKELETON
+/// Creates, changes and removes cgroups with one driver.
+#[derive(Debug)]
+pub(crate) struct Cgroups {
+    pub(crate) driver: Driver,
+    pub(crate) hierarchy: Hierarchy,
+    systemd: Systemd,
+}
+
+impl Cgroups {
+    pub(crate) fn new(driver: Driver) -> Self {
+        Self { driver, hierarchy: Hierarchy::detect(), systemd: Systemd::default() }
+    }
+
+    /// Creates the group and its parents, and sets its limits.
+    pub(crate) async fn ensure(&self, group: &str, mut limits: Limits) -> Result<()> {
+        let (started, path) = (Instant::now(), self.driver.path(group));
+        let operation = if self.hierarchy.exists(&path) { "update" } else { "create" };
+        if self.driver == Driver::Systemd {
+            limits.cpu_quota = limits.cpu_quota.map(systemd::round_quota);
+            self.systemd.ensure_slice(&path, &limits, self.hierarchy.is_unified).await?;
+        }
+        // Also with systemd, which knows no huge pages, and does not report a limit that the kernel refuses.
+        self.blocking(move |hierarchy| hierarchy.create(&path).and_then(|()| hierarchy.set_limits(&path, &limits))).await??;
+        metrics::record(Event::CgroupOperation(operation, started.elapsed()));
+        Ok(())
+    }
+
+    /// Raises the group's CPU quota and memory limit to those of `limits`, where they are lower.
+    pub(crate) async fn grow(&self, group: &str, limits: Limits) -> Result<()> {
+        let (quota, memory) = self.hierarchy.quota_and_memory(&self.driver.path(group));
+        let cpu_quota = limits.cpu_quota.filter(|wanted| *wanted > quota);
+        let memory_bytes = limits.memory_bytes.filter(|wanted| *wanted > memory);
+        if cpu_quota.is_none() && memory_bytes.is_none() {
+            return Ok(());
+        }
+        self.ensure(group, Limits { cpu_quota, memory_bytes, ..Limits::default() }).await
+    }
+
+    /// Kills the processes of the group and its descendants, and removes them in every hierarchy.
+    pub(crate) async fn destroy(&self, group: &str) -> Result<()> {
+        let (started, path) = (Instant::now(), self.driver.path(group));
+        if !self.hierarchy.exists(&path) {
+            return Ok(());
+        }
+        if self.driver == Driver::Systemd {
+            self.systemd.stop_slice(&path).await?;
+        }
+        for delay in REMOVAL_BACKOFF.delays().take_while(|_| started.elapsed() < REMOVAL_TIMEOUT) {
+            let path = path.clone();
+            if self.blocking(move |hierarchy| removal::kill_and_remove(hierarchy, &path)).await? {
+                metrics::record(Event::CgroupOperation("destroy", started.elapsed()));
+                return Ok(());
+            }
+            tokio::time::sleep(delay).await;
+        }
+        Err(Error::Timeout { operation: "end the processes of cgroup", object: path, timeout: REMOVAL_TIMEOUT })
+    }
+
+    /// The groups directly below `parent`, in any hierarchy. Their names are as [`Driver::escape`] returns them.
+    pub(crate) async fn children(&self, parent: &str) -> Result<BTreeSet<String>> {
+        let (driver, path) = (self.driver, self.driver.path(parent));
+        self.blocking(move |hierarchy| {
+            let directories = hierarchy.directories(&path).flat_map(|directory| removal::subdirectories(&directory));
+            directories.filter_map(|directory| driver.child_name(&path, directory.file_name()?.to_str()?)).collect()
+        })
+        .await
+    }
+
+    /// Changes to cgroups wait for a lock of the whole kernel, which can be held for long.
+    async fn blocking<T: Send + 'static>(&self, work: impl FnOnce(&Hierarchy) -> T + Send + 'static) -> Result<T> {
+        let hierarchy = self.hierarchy.clone();
+        let done = tokio::task::spawn_blocking(move || work(&hierarchy)).await;
+        done.map_err(|error| Error::Invalid(format!("a cgroup operation did not finish: {error}")))
     }
 }
 
-impl std::str::FromStr for Driver {
-    type Err = String;
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    fn from_str(_text: &str) -> Result<Self, String> {
-        Err("SKELETON".into())
+    #[test]
+    fn cpu_amounts_convert_as_upstream() {
+        assert_eq!([0, 1, 100, 1000, i64::MAX].map(shares), [2, 2, 102, 1024, 262_144]);
+        assert_eq!([2, 1024, 2048, 262_144].map(weight), [1, 39, 79, 10_000]);
+        assert_eq!([0, 1, 250].map(quota), [0, 1000, 25_000]);
     }
 }

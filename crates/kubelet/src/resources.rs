@@ -1,41 +1,44 @@
 //! The resource manager: what the node offers, what its pods hold, and the cgroups that enforce both.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+mod admission;
+mod capacity;
+mod checkpoint;
+mod devices;
+mod fit;
+mod ledger;
+mod limits;
+mod pod_cgroups;
+mod preemption;
+mod reservation;
+#[cfg(test)]
+mod tests;
+mod upkeep;
 
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+pub use capacity::Reserved;
+use capacity::{Capacity, HUGE_PAGES_DIRECTORY, HugePages};
+use checkpoint::Checkpoints;
+use devices::Devices;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use ledger::{Entry, Ledger};
+use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tricorn_proto::cri;
 
-use crate::cgroup::{self, Driver};
+use crate::cgroup::{Cgroups, Driver};
 use crate::config::KubeletConfig;
 use crate::context::{Context, Machine};
 use crate::error::Result;
 use crate::pod::observed::Waiting;
-use crate::pod::resources as amounts;
 
-/// What is set aside for processes outside pods.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Reserved {
-    /// CPU in millicores.
-    pub milli_cpu: i64,
-    /// Memory.
-    pub memory_bytes: i64,
-    /// Ephemeral storage.
-    pub storage_bytes: i64,
-    /// Process IDs.
-    pub pids: i64,
-}
-
-impl std::str::FromStr for Reserved {
-    type Err = String;
-
-    /// Parses `cpu=100m,memory=256Mi,ephemeral-storage=1Gi,pid=1000`.
-    fn from_str(_text: &str) -> Result<Self, String> {
-        Err("SKELETON".into())
-    }
-}
+/// Amounts by resource name: millicores for CPU, and otherwise bytes or a count.
+type Amounts = BTreeMap<String, i64>;
 
 /// The settings of the resource manager.
 #[derive(Debug, Clone, Default)]
@@ -62,92 +65,80 @@ pub struct Allocation {
 /// Admits pods by their requests, and keeps their cgroups.
 #[derive(Debug)]
 pub struct ResourceManager {
+    capacity: Capacity,
+    ledger: Mutex<Ledger>,
+    /// The ledger's entries, so that they count from the start, before the pods are known.
+    checkpoints: Checkpoints,
+    /// Sent when the ledger or the devices have changed.
+    changed: watch::Sender<()>,
+    devices: Devices,
+    cgroups: Cgroups,
+    /// The group of all pods.
     root: String,
-    machine: Machine,
+    pod_max_pids: Option<i64>,
+    /// What the memory controller offers, known once the root exists.
+    memory_controls: OnceLock<pod_cgroups::MemoryControls>,
 }
 
 impl ResourceManager {
-    /// A manager that has not touched the host yet.
-    pub fn new(config: &KubeletConfig, machine: Machine, _driver: Driver) -> Result<Self> {
-        Ok(Self { root: config.cgroup_root(), machine })
-    }
-
-    /// Creates the cgroups of the node and of the QoS classes.
-    pub async fn start(&self) -> Result<()> {
-        cgroup::ensure(&self.root, cgroup::Limits::default())
+    /// A manager that has read its checkpoints, and has not changed the host yet.
+    pub fn new(config: &KubeletConfig, machine: Machine, driver: Driver) -> Result<Self> {
+        let cgroups = Cgroups::new(driver);
+        let pools = HugePages::detect(Path::new(HUGE_PAGES_DIRECTORY));
+        let checkpoints = Checkpoints(config.checkpoints_dir().join("allocations"));
+        let mut ledger = Ledger::default();
+        ledger.entries.extend(checkpoints.load().into_iter().map(|(uid, pod)| (uid, Entry::of(&pod))));
+        Ok(Self {
+            capacity: Capacity::new(config, machine, pools, cgroups.hierarchy.has_controller("hugetlb"))?,
+            ledger: Mutex::new(ledger),
+            checkpoints,
+            changed: watch::Sender::default(),
+            devices: Devices::new(config, Instant::now()),
+            cgroups,
+            root: config.cgroup_root(),
+            pod_max_pids: config.resources.pod_max_pids.filter(|pids| *pids > 0).map(|pids| capacity::max_pids().min(pids.into())),
+            memory_controls: OnceLock::new(),
+        })
     }
 
     /// The node's capacity, with huge pages and devices.
     pub fn capacity(&self) -> BTreeMap<String, Quantity> {
-        BTreeMap::new() // SKELETON
+        capacity::quantities(self.capacity.total.clone().into_iter().chain(self.devices.capacity(Instant::now())))
     }
 
-    /// The capacity less reservations and hard eviction thresholds.
+    /// The capacity less reservations, hard eviction thresholds and unhealthy devices.
     pub fn allocatable(&self) -> BTreeMap<String, Quantity> {
-        BTreeMap::new() // SKELETON
-    }
-
-    /// Records a pod that ran before the kubelet started. It is never rejected.
-    pub fn restore(&self, _pod: &Arc<Pod>) {}
-
-    /// Reserves a new pod's resources, host ports and devices, or says why it does not fit this node.
-    pub async fn admit(&self, _context: &Context, _pod: &Arc<Pod>) -> Result<(), Waiting> {
-        Ok(()) // SKELETON
-    }
-
-    /// Allocates a changed spec if it fits. A deferred pod's worker is woken when resources are released.
-    pub fn allocate(&self, _context: &Context, pod: &Arc<Pod>) -> Allocation {
-        Allocation { pod: pod.clone(), pending: None } // SKELETON
-    }
-
-    /// Frees what a pod held, once its containers have stopped for good.
-    pub fn release(&self, _context: &Context, _pod_uid: &str) {}
-
-    /// Creates the pod's cgroup, or sets its limits to those of `pod`.
-    pub async fn ensure_pod_cgroup(&self, pod: &Pod) -> Result<()> {
-        cgroup::ensure(&amounts::pod_cgroup(&self.root, pod), amounts::pod_limits(pod))
-    }
-
-    /// Sets the pod's cgroup to the larger of its current limits and those of `pod`, before its containers are resized.
-    pub async fn grow_pod_cgroup(&self, _pod: &Pod) -> Result<()> {
-        Ok(()) // SKELETON
-    }
-
-    /// Kills what is left in a pod's cgroup, and removes it.
-    pub async fn remove_pod_cgroup(&self, uid: &str) {
-        for class in [amounts::GUARANTEED, amounts::BURSTABLE, amounts::BEST_EFFORT] {
-            cgroup::remove(&amounts::cgroup_in(&self.root, class, uid));
-        }
-    }
-
-    /// The path of the cgroup of all pods, below a hierarchy's mount point.
-    pub fn node_cgroup_path(&self) -> String {
-        self.root.clone()
-    }
-
-    /// The path of a pod's cgroup, below a hierarchy's mount point.
-    pub fn pod_cgroup_path(&self, pod: &Pod) -> String {
-        amounts::pod_cgroup(&self.root, pod)
-    }
-
-    /// Sets a sandbox's cgroup parent, resources and overhead.
-    pub fn configure_sandbox(&self, pod: &Pod, config: &mut cri::LinuxPodSandboxConfig) {
-        config.cgroup_parent = self.pod_cgroup_path(pod);
-    }
-
-    /// A container's cgroup limits and OOM score.
-    pub fn container_resources(&self, pod: &Pod, container: &Container) -> cri::LinuxContainerResources {
-        amounts::container_resources(pod, container, self.machine.memory_bytes)
+        capacity::quantities(self.capacity.allocatable.clone().into_iter().chain(self.devices.allocatable()))
     }
 
     /// Adds the devices, mounts, variables and annotations that device plugins gave the container.
-    pub async fn add_devices(&self, _pod: &Pod, _container: &Container, _config: &mut cri::ContainerConfig) -> Result<(), String> {
-        Ok(()) // SKELETON
+    pub async fn add_devices(&self, pod: &Pod, container: &Container, config: &mut cri::ContainerConfig) -> Result<(), String> {
+        // After a reboot, the pod is not admitted again and has no devices.
+        self.devices.assign(pod).await?;
+        self.devices.prepare(pod, &container.name, config).await
     }
 
     /// Sets `allocatedResourcesStatus`, the health of the container's devices.
-    pub fn add_device_health(&self, _pod: &Pod, _status: &mut ContainerStatus) {}
+    pub fn add_device_health(&self, pod: &Pod, status: &mut ContainerStatus) {
+        status.allocated_resources_status = Some(self.devices.health(pod, &status.name)).filter(|health| !health.is_empty());
+    }
 }
 
 /// Updates the QoS cgroups, removes orphaned pod cgroups and serves device plugins, until cancelled.
-pub async fn run(_context: Arc<Context>, _stop: CancellationToken) {}
+pub async fn run(context: Arc<Context>, stop: CancellationToken) {
+    let work = async {
+        tokio::join!(
+            upkeep::enforce_allocatable(&context),
+            upkeep::update_burstable_weight(&context.resources),
+            upkeep::sweep_orphans(&context, &stop),
+            devices::serve(&context),
+        )
+    };
+    stop.run_until_cancelled(work).await;
+}
+
+/// Makes the workers of these pods sync.
+fn wake(context: &Context, uids: &[String]) {
+    let pods = context.pods.lock();
+    uids.iter().filter_map(|uid| pods.get(uid)).for_each(|handle| handle.wake());
+}

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::{NodeSwapStatus, NodeSystemInfo};
+use procfs_core::{FromRead, Meminfo};
 
 use crate::config::KubeletConfig;
+use crate::runtime::RuntimeInfo;
 
 /// The architecture as Go and OCI name it.
 pub fn architecture() -> &'static str {
@@ -35,21 +37,22 @@ fn read(path: &str) -> String {
 }
 
 /// `status.nodeInfo`.
-pub fn node_info(config: &KubeletConfig, runtime_version: &str) -> Value {
+pub(super) fn node_info(config: &KubeletConfig, runtime: &RuntimeInfo) -> NodeSystemInfo {
     let system = read("/etc/os-release");
-    let pretty = system.lines().find_map(|line| line.strip_prefix("PRETTY_NAME=")).unwrap_or("Linux").trim_matches('"').to_owned();
-    json!({
-        "machineID": read("/etc/machine-id"),
-        "systemUUID": read("/sys/class/dmi/id/product_uuid"),
-        "bootID": read("/proc/sys/kernel/random/boot_id"),
-        "kernelVersion": read("/proc/sys/kernel/osrelease"),
-        "osImage": pretty,
-        "containerRuntimeVersion": runtime_version,
-        "kubeletVersion": config.version,
-        "kubeProxyVersion": "",
-        "operatingSystem": "linux",
-        "architecture": architecture(),
-    })
+    let swap_bytes = Meminfo::from_file("/proc/meminfo").map_or(0, |memory| memory.swap_total as i64);
+    NodeSystemInfo {
+        machine_id: read("/etc/machine-id"),
+        system_uuid: read("/sys/class/dmi/id/product_uuid"),
+        boot_id: read("/proc/sys/kernel/random/boot_id"),
+        kernel_version: read("/proc/sys/kernel/osrelease"),
+        os_image: system.lines().find_map(|line| line.strip_prefix("PRETTY_NAME=")).unwrap_or("Linux").trim_matches('"').to_owned(),
+        container_runtime_version: format!("{}://{}", runtime.name, runtime.version),
+        kubelet_version: config.version.clone(),
+        kube_proxy_version: String::new(),
+        operating_system: "linux".into(),
+        architecture: architecture().into(),
+        swap: (swap_bytes > 0).then_some(NodeSwapStatus { capacity: Some(swap_bytes) }),
+    }
 }
 
 /// `MemAvailable` in bytes.
