@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 
 pub use driver::Driver;
 pub(crate) use hierarchy::Hierarchy;
-pub use removal::remove;
+#[cfg(test)]
+pub(crate) use removal::remove;
 use systemd::Systemd;
 use tricorn_net::Backoff;
 

@@ -10,7 +10,8 @@ use nix::unistd::Pid;
 use super::Hierarchy;
 
 /// Removes the cgroup at this path and its descendants, except for those that still have processes.
-pub fn remove(path: &str) {
+#[cfg(test)]
+pub(crate) fn remove(path: &str) {
     remove_everywhere(&Hierarchy::detect(), path, |_| {});
 }
 

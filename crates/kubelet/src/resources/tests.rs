@@ -27,7 +27,8 @@ pub(super) fn context(root: &Path) -> Arc<Context> {
     let mut config = testing::config(root);
     config.cgroup_parent = format!("/tricorn-test{}", root.file_name().unwrap().display());
     config.resources.pod_max_pids = Some(50);
-    let context = testing::context(config, tricorn_client::in_process(api, "default"));
+    let mut context = testing::context(config, tricorn_client::in_process(api, "default"));
+    context.runtime.cdi = true;
     context.node.send_replace(Some(Arc::default()));
     Arc::new(context)
 }

@@ -113,7 +113,7 @@ impl Devices {
 
     /// Fails if the pod has CDI devices, and the runtime would start it without them.
     pub(in crate::resources) fn check_runtime(&self, pod: &Pod, runtime: &RuntimeInfo) -> Result<(), String> {
-        if runtime.name != "containerd" || !runtime.version.trim_start_matches('v').starts_with("1.6.") {
+        if runtime.cdi {
             return Ok(());
         }
         self.state.lock().of_pod(pod).iter().try_for_each(|held| match held.response()?.cdi_devices.first() {

@@ -161,7 +161,7 @@ async fn containers_get_the_preferred_devices_and_those_of_finished_init_contain
         (main.devices.len(), main.cdi_devices.len(), main.mounts[0].readonly, main.annotations["gpu"].as_str()),
         (2, 1, true, "yes")
     );
-    let old = crate::runtime::RuntimeInfo { name: "containerd".into(), version: "1.6.20~ds1".into(), ..Default::default() };
+    let old = crate::runtime::RuntimeInfo { cdi: false, ..Default::default() };
     assert!(fixture.context.resources.devices.check_runtime(&pod, &old).unwrap_err().contains("CDI"));
 
     assert!(configs(&fixture.context, &with_gpus("b", 1)).await.unwrap_err().contains("Available: 0"));
