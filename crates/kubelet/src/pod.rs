@@ -11,6 +11,7 @@ pub mod observe;
 pub mod observed;
 pub mod phase;
 pub mod plan;
+pub mod resize;
 pub mod resources;
 pub mod security;
 pub mod spec;

@@ -3,16 +3,24 @@
 pub mod action;
 pub mod http;
 
-use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Container, Probe};
+use k8s_openapi::api::core::v1::{Pod, Probe};
 use k8s_openapi::jiff::Timestamp;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use tricorn_client::EventKind::Warning;
+use tricorn_client::Recorder;
 
 use crate::cri::Cri;
-use action::Action;
+use crate::metrics::{self, Event};
+use crate::pod::spec;
+use action::{Action, Outcome};
+
+/// The pauses between the first attempts of a startup or readiness probe, whose failures do not count. A process is seldom listening the
+/// moment that it starts, and would otherwise wait a whole period to become ready.
+const EARLY_RETRIES_MILLISECONDS: [u64; 5] = [50, 100, 250, 600, 1000];
 
 /// The type of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -71,41 +79,41 @@ impl Tracker {
     }
 }
 
-/// A prober's message to its pod worker.
+/// A probe's new result, for its pod worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Report {
+pub struct Decision {
     /// The runtime's id of the container.
     pub container_id: String,
-    /// Its name.
-    pub container: String,
     /// Which probe.
     pub kind: Kind,
-    /// The probe's new result, if this outcome reached a threshold.
-    pub decision: Option<bool>,
-    /// "failed: CAUSE" or "errored: CAUSE", if this attempt did not succeed.
-    pub failure: Option<String>,
-    /// The warning that came with a success.
-    pub warning: Option<String>,
+    /// Whether it has succeeded.
+    pub is_success: bool,
 }
 
 /// One probe of one running container.
 pub struct Prober {
     /// The runtime.
     pub cri: Cri,
-    /// The container's id.
+    /// Gets the failures and warnings.
+    pub recorder: Recorder,
+    /// The pod.
+    pub pod: Arc<Pod>,
+    /// The container's name.
+    pub container: String,
+    /// The runtime's id of the container.
     pub container_id: String,
-    /// Its specification.
-    pub container: Container,
     /// Which probe.
     pub kind: Kind,
     /// Its settings.
     pub probe: Probe,
-    /// The pod's address.
-    pub address: IpAddr,
+    /// What it does, or why it cannot run.
+    pub action: Result<Action, String>,
     /// When the container started.
     pub started: Timestamp,
+    /// Its result from before the agent restarted.
+    pub known: Option<bool>,
     /// The channel to the pod worker.
-    pub reports: mpsc::Sender<Report>,
+    pub decisions: mpsc::Sender<Decision>,
 }
 
 fn seconds(value: Option<i32>, otherwise: u64) -> Duration {
@@ -113,43 +121,59 @@ fn seconds(value: Option<i32>, otherwise: u64) -> Duration {
 }
 
 impl Prober {
-    /// Probes until the task is aborted. A startup probe ends when it has a result.
+    /// Probes until the task is aborted. A startup probe ends with its result, and a liveness probe with its failure.
     pub async fn run(self) {
-        let mut tracker = Tracker::new(&self.probe);
+        // A container is alive until its probe says otherwise.
+        let decided = if self.kind == Kind::Liveness { Some(true) } else { self.known };
+        let mut tracker = Tracker { decided, ..Tracker::new(&self.probe) };
         let period = seconds(self.probe.period_seconds, 10);
-        let timeout = seconds(self.probe.timeout_seconds, 1);
+        let mut delay = seconds(self.probe.initial_delay_seconds, 0);
+        if self.kind == Kind::Liveness && delay.is_zero() {
+            delay = period;
+        }
         let age = Duration::try_from(Timestamp::now().duration_since(self.started)).unwrap_or_default();
-        let mut next = Instant::now() + seconds(self.probe.initial_delay_seconds, 0).saturating_sub(age);
-        let action = Action::of_probe(&self.probe, &self.container, self.address);
+        let mut next = Instant::now() + delay.saturating_sub(age);
+        let mut early_retries = if decided.is_none() { &EARLY_RETRIES_MILLISECONDS[..] } else { &[] };
+        let early_until = next + period;
         loop {
             tokio::time::sleep_until(next).await;
-            next = (next + period).max(Instant::now());
-            let outcome = match &action {
-                Ok(action) => action.try_run(&self.cri, &self.container_id, timeout).await,
-                Err(error) => Ok(Err(error.clone())),
-            };
-            let warning = outcome.as_ref().ok().and_then(|outcome| outcome.clone().ok()).flatten();
-            let (decision, failure) = match outcome {
-                Ok(outcome) => (tracker.observe(outcome.is_ok()), outcome.err().map(|why| format!("failed: {why}"))),
-                // A runtime error is no probe failure. Otherwise a restart of containerd would get healthy containers killed.
-                Err(error) => (None, Some(format!("errored: {error}"))),
-            };
-            let report = Report {
-                container_id: self.container_id.clone(),
-                container: self.container.name.clone(),
-                kind: self.kind,
-                decision,
-                failure,
-                warning,
-            };
-            let silent = report.decision.is_none() && report.failure.is_none() && report.warning.is_none();
-            if !silent && self.reports.send(report).await.is_err() {
-                return;
+            let began = Instant::now();
+            let outcome = self.attempt().await;
+            if let (Ok(Err(_)), [pause, rest @ ..]) = (&outcome, early_retries) {
+                (next, early_retries) = (Instant::now() + Duration::from_millis(*pause), rest);
+                if next < early_until {
+                    continue;
+                }
             }
-            if self.kind == Kind::Startup && decision.is_some() {
+            (next, early_retries) = (began + period, &[]);
+            let Some(is_success) = self.record(outcome, began.elapsed()).and_then(|outcome| tracker.observe(outcome)) else { continue };
+            let decision = Decision { container_id: self.container_id.clone(), kind: self.kind, is_success };
+            if self.decisions.send(decision).await.is_err() || self.kind != Kind::Readiness {
                 return;
             }
         }
+    }
+
+    /// An error says nothing about the container's health. Otherwise a restart of the runtime would get healthy containers killed.
+    async fn attempt(&self) -> Result<Outcome, String> {
+        let action = self.action.as_ref().map_err(String::clone)?;
+        let timeout = seconds(self.probe.timeout_seconds, 1);
+        // Boxed, so that a prober holds no memory for it between attempts.
+        Box::pin(action.try_run(&self.cri, &self.container_id, timeout)).await.map_err(|error| error.to_string())
+    }
+
+    /// Records an attempt's event and metrics, and returns whether it succeeded.
+    fn record(&self, outcome: Result<Outcome, String>, took: Duration) -> Option<bool> {
+        let title = self.kind.title();
+        let (is_success, event) = match outcome {
+            Ok(Ok(warning)) => (Some(true), warning.map(|warning| ("ProbeWarning", format!("{title} probe warning: {warning}")))),
+            Ok(Err(cause)) => (Some(false), Some(("Unhealthy", format!("{title} probe failed: {cause}")))),
+            Err(error) => (None, Some(("Unhealthy", format!("{title} probe errored and resulted in unknown state: {error}")))),
+        };
+        if let Some((reason, message)) = event {
+            self.recorder.event_about(spec::reference(&self.pod, Some(&self.container)), Warning, reason, message);
+        }
+        is_success.inspect(|is_success| metrics::record(Event::Probe(&self.pod, &self.container, title, *is_success, took)))
     }
 }
 
@@ -167,17 +191,45 @@ mod tests {
         assert_eq!(decisions, [None, None, None, Some(true), None, None, None, None, None, None, Some(false), None]);
     }
 
+    fn prober(kind: Kind, action: Action) -> (Prober, mpsc::Receiver<Decision>) {
+        let (decisions, received) = mpsc::channel(1);
+        let prober = Prober {
+            cri: Cri::new("/nonexistent".as_ref()),
+            recorder: Recorder::silent(),
+            pod: Arc::default(),
+            container: "c".into(),
+            container_id: "id".into(),
+            kind,
+            probe: Probe { failure_threshold: Some(1), ..Probe::default() },
+            action: Ok(action),
+            started: Timestamp::now(),
+            known: None,
+            decisions,
+        };
+        (prober, received)
+    }
+
     #[tokio::test]
     async fn a_runtime_error_is_not_a_probe_failure() {
-        let probe = serde_json::json!({"exec": {"command": ["test", "$(A)"]}, "failureThreshold": 1});
-        let container = serde_json::json!({"name": "c", "env": [{"name": "A", "value": "a"}]});
-        let (probe, container) = (serde_json::from_value(probe).unwrap(), serde_json::from_value(container).unwrap());
-        let (address, (reports, mut received)) = (IpAddr::from([127, 0, 0, 1]), mpsc::channel(1));
-        assert_eq!(Action::of_probe(&probe, &container, address), Ok(Action::Exec(vec!["test".into(), "a".into()])));
-        let (cri, started) = (Cri::new("/nonexistent".as_ref()), Timestamp::now());
-        let prober = Prober { cri, container_id: "id".into(), container, kind: Kind::Liveness, probe, address, started, reports };
-        let _probing = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(prober.run()));
-        let report = received.recv().await.unwrap();
-        assert!(report.decision.is_none() && report.failure.as_ref().unwrap().starts_with("errored"), "{report:?}");
+        let (prober, _) = prober(Kind::Liveness, Action::Exec(vec!["true".into()]));
+        assert_eq!(prober.record(prober.attempt().await, Duration::ZERO), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failure_in_the_first_moments_does_not_count() {
+        for (kind, expected_seconds) in [(Kind::Startup, 8), (Kind::Liveness, 11)] {
+            let (prober, mut received) = prober(kind, Action::Sleep(Duration::from_secs(5)));
+            let began = Instant::now();
+            prober.run().await;
+            assert!(!received.recv().await.unwrap().is_success);
+            assert_eq!(began.elapsed().as_secs_f64().round(), f64::from(expected_seconds), "{kind:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_healthy_container_does_not_wake_its_worker() {
+        let (prober, mut received) = prober(Kind::Liveness, Action::Sleep(Duration::ZERO));
+        assert!(tokio::time::timeout(Duration::from_secs(100), prober.run()).await.is_err());
+        assert_eq!(received.recv().await, None);
     }
 }

@@ -4,38 +4,84 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
+use tokio::time::Instant;
 use tricorn_client::EventKind::Warning;
 use tricorn_proto::cri;
 
-use super::backoff::BackoffEntry;
-use super::observed::{ContainerInstance, Failure, Observed, SyncState, Waiting};
+use super::observed::{ContainerInstance, Observed};
+use super::plan::MIN_GRACE_PERIOD;
 use super::spec::{self, PodContainer};
 use super::termination_message;
 use crate::context::Context;
-use crate::error::{Result, ignore_not_found};
+use crate::error::{Error, Result, ignore_not_found};
 use crate::prober::action::Action as HookAction;
+use crate::prober::http::PLAIN_RESPONSE;
 use crate::volumes;
 
+/// The longest time for a postStart hook other than `sleep`.
 const POST_START_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// Runs a container's postStart hook, and returns whether it succeeded. A failure is recorded as an event.
-pub async fn post_start(context: &Context, pod: &Pod, pod_container: &PodContainer, id: &str, address: Option<IpAddr>) -> bool {
-    let Some(hook) = pod_container.post_start() else { return true };
-    let result = match HookAction::of_hook(hook, &pod_container.container, address.unwrap_or(context.config.node_ip)) {
-        Ok(action) => action.run(&context.cri, id, POST_START_TIMEOUT).await,
-        Err(error) => Err(error),
-    };
-    if let Err(error) = result {
-        let container = spec::reference(pod, Some(&pod_container.container.name));
-        context.recorder.event_about(container, Warning, "FailedPostStartHook", format!("PostStartHook failed: {error}"));
-        return false;
-    }
-    true
+/// The running container that a hook is for.
+pub struct HookTarget<'a> {
+    /// The kubelet's shared state.
+    pub context: &'a Context,
+    /// The pod.
+    pub pod: &'a Pod,
+    /// The container's spec.
+    pub pod_container: &'a PodContainer,
+    /// The runtime's id of the container.
+    pub id: &'a str,
+    /// The pod's address.
+    pub address: Option<IpAddr>,
 }
 
-/// Stops a container: runs its preStop hook, sends its stop signal, and sends SIGKILL at the end of the grace period.
+impl HookTarget<'_> {
+    /// Runs the postStart hook, and returns whether it succeeded. A failure is recorded as an event.
+    pub async fn post_start(&self) -> bool {
+        let Some(hook) = self.pod_container.post_start() else { return true };
+        let sleep = Duration::from_secs(hook.sleep.as_ref().map_or(0, |sleep| sleep.seconds.unsigned_abs()));
+        let result = self.run(hook, POST_START_TIMEOUT.saturating_add(sleep)).await;
+        result.inspect_err(|error| self.warn("FailedPostStartHook", format!("PostStartHook failed: {error}"))).is_ok()
+    }
+
+    /// Runs the preStop hook for at most `grace`. A failure is recorded as an event.
+    pub async fn pre_stop(&self, grace: Duration) {
+        let Some(hook) = self.pod_container.pre_stop() else { return };
+        let result = tokio::time::timeout(grace, self.run(hook, grace)).await;
+        if let Err(error) = result.unwrap_or_else(|_| Err("it did not finish within the grace period".into())) {
+            self.warn("FailedPreStopHook", format!("PreStopHook failed: {error}"));
+        }
+    }
+
+    async fn run(&self, hook: &LifecycleHandler, timeout: Duration) -> Result<(), String> {
+        let action = HookAction::of_hook(hook, self.container(), self.address)?;
+        let result = action.run(&self.context.cri, self.id, timeout).await;
+        // As upstream, since kubelets before 1.26 ignored a hook's scheme.
+        if let (Err(error), HookAction::HttpHook(get)) = (&result, &action)
+            && error.ends_with(PLAIN_RESPONSE)
+            && HookAction::HttpHook(get.without_tls()).run(&self.context.cri, self.id, timeout).await.is_ok()
+        {
+            let host = get.url.authority();
+            self.warn(
+                "LifecycleHTTPFallback",
+                format!("request to HTTPS lifecycle hook {host} got HTTP response, retry with HTTP succeeded"),
+            );
+            return Ok(());
+        }
+        result
+    }
+
+    fn container(&self) -> &Container {
+        &self.pod_container.container
+    }
+
+    fn warn(&self, reason: &str, message: String) {
+        self.context.recorder.event_about(spec::reference(self.pod, Some(&self.container().name)), Warning, reason, message);
+    }
+}
+
+/// Runs a container's preStop hook, and then stops it.
 pub async fn kill(
     context: &Context,
     pod: &Pod,
@@ -44,30 +90,25 @@ pub async fn kill(
     grace: Duration,
     address: Option<IpAddr>,
 ) -> Result<()> {
-    let started = tokio::time::Instant::now();
-    let hook = pod_container.and_then(|pod_container| pod_container.container.lifecycle.as_ref()?.pre_stop.as_ref());
-    if let (Some(hook), Some(pod_container)) = (hook, pod_container) {
-        let result = match HookAction::of_hook(hook, &pod_container.container, address.unwrap_or(context.config.node_ip)) {
-            Ok(action) => match tokio::time::timeout(grace, action.run(&context.cri, id, grace)).await {
-                Ok(result) => result,
-                Err(_) => Err("PreStopHook did not finish within the grace period".into()),
-            },
-            Err(error) => Err(error),
-        };
-        if let Err(error) = result {
-            let container = spec::reference(pod, Some(&pod_container.container.name));
-            context.recorder.event_about(container, Warning, "FailedPreStopHook", format!("PreStopHook failed: {error}"));
-        }
+    let began = Instant::now();
+    if let Some(pod_container) = pod_container.filter(|_| !grace.is_zero()) {
+        HookTarget { context, pod, pod_container, id, address }.pre_stop(grace).await;
     }
-    // Even if the hook used up the grace period, the container gets two seconds to handle its stop signal.
-    let left = grace.saturating_sub(started.elapsed()).max(Duration::from_secs(2));
+    stop(context, id, grace, began).await
+}
+
+/// Sends a container its stop signal, and SIGKILL at the end of the grace period that `began` then.
+pub async fn stop(context: &Context, id: &str, grace: Duration, began: Instant) -> Result<()> {
+    // Even if the hook used up the grace period, the container gets a moment to handle its stop signal.
+    let left = grace.saturating_sub(Duration::from_secs(began.elapsed().as_secs())).max(MIN_GRACE_PERIOD.min(grace));
     ignore_not_found(context.cri.stop_container(id, left).await)
 }
 
 /// Removes an exited container with its logs and termination message, with which a crash loop would otherwise fill the disk.
 pub async fn remove_container(context: &Context, pod: &Pod, instance: &ContainerInstance) -> Result<()> {
     let request = cri::RemoveContainerRequest { container_id: instance.id.clone() };
-    context.cri.remove_container(&instance.id, request).await?;
+    ignore_not_found(context.cri.remove_container(&instance.id, request).await)?;
+    crate::logs::unlink(&context.config, pod, &instance.name, &instance.id);
     let log = Path::new(&instance.log_path);
     let message_file = termination_message::host_path(&context.config, spec::uid(pod), &instance.name, instance.attempt);
     for file in crate::logs::old_files(log).unwrap_or_default().iter().map(AsRef::as_ref).chain([log, &message_file]) {
@@ -77,28 +118,24 @@ pub async fn remove_container(context: &Context, pod: &Pod, instance: &Container
     Ok(())
 }
 
-/// Removes everything the pod has on the node: containers, sandboxes, logs, volumes, cgroup.
-pub async fn remove(context: &Context, pod: &Pod, observed: &Observed) -> Result<()> {
+/// Removes a sandbox that has been stopped.
+pub async fn remove_sandbox(context: &Context, id: &str) -> Result<()> {
+    ignore_not_found(context.cri.remove_pod_sandbox(id, cri::RemovePodSandboxRequest { pod_sandbox_id: id.to_owned() }).await)
+}
+
+/// Removes a finished pod's containers, sandboxes and logs.
+pub async fn remove_containers_and_logs(context: &Context, pod: &Pod, observed: &Observed) -> Result<()> {
     for instance in &observed.containers {
         remove_container(context, pod, instance).await?;
     }
     for sandbox in &observed.sandboxes {
-        let request = cri::RemovePodSandboxRequest { pod_sandbox_id: sandbox.id.clone() };
-        context.cri.remove_pod_sandbox(&sandbox.id, request).await?;
+        remove_sandbox(context, &sandbox.id).await?;
     }
-    let uid = spec::uid(pod);
-    context.volumes.remove_pod(uid).await?;
-    let logs = context.config.pod_log_dir(spec::namespace(pod), spec::name(pod), uid);
-    if let Err(error) = volumes::remove_tree(&logs) {
-        tracing::warn!(path = %logs.display(), %error, "failed to remove a pod's logs");
+    let logs = context.config.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod));
+    let failed = Error::io("remove", &logs);
+    let removed = tokio::task::spawn_blocking(move || volumes::remove_tree(&logs)).await;
+    if let Err(error) = removed.unwrap_or_else(|error| Err(error.into())).map_err(failed) {
+        tracing::warn!(pod = spec::display(pod), %error, "failed to remove a pod's logs");
     }
-    context.resources.remove_pod_cgroup(uid).await;
     Ok(())
-}
-
-/// Records a failed start, and when to retry it.
-pub fn record_failure(sync_state: &mut SyncState, name: &str, waiting: Waiting, now: Timestamp) {
-    let backoff = BackoffEntry::next(sync_state.restart_backoff.get(name).copied(), now);
-    sync_state.restart_backoff.insert(name.to_owned(), backoff);
-    sync_state.failures.insert(name.to_owned(), Failure { waiting, retry_at: now.checked_add(backoff.delay()).unwrap_or(now) });
 }

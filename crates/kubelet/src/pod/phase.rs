@@ -1,6 +1,11 @@
 //! The pod's phase from its containers, by upstream's rules.
 
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
+
+/// Whether the phase is Succeeded or Failed.
+pub fn is_terminal(status: &PodStatus) -> bool {
+    matches!(status.phase.as_deref(), Some(names::SUCCEEDED | names::FAILED))
+}
 
 /// Whether an earlier instance of the container has terminated. The API shows an empty `lastState` if there was none.
 pub fn has_terminated_before(status: &ContainerStatus) -> bool {

@@ -1,6 +1,7 @@
 //! The pod state machine. From a pod's spec, its state in the runtime and the worker's state, it decides what to do next. Pure.
 
 mod containers;
+mod restart_all;
 mod sandbox;
 mod termination;
 #[cfg(test)]
@@ -12,14 +13,15 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 
 use super::backoff::go_duration;
-use super::observed::{ContainerInstance, Observed, State, SyncState, Waiting};
+use super::observed::{ContainerInstance, Observed, State, SyncState, Termination, UNKNOWN_EXIT_CODE, Waiting};
 use super::spec::{self, PodContainer, RestartPolicy, Role};
 
 pub use containers::{has_passed_post_start, is_ready, is_started};
 pub use sandbox::is_outside_pod_cidr;
+pub use termination::stopping;
 
 /// The shortest time between SIGTERM and SIGKILL.
-const MIN_GRACE_SECONDS: i64 = 2;
+pub const MIN_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// One action of a plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,11 +44,24 @@ pub enum Action {
         id: String,
         /// Its name.
         name: String,
-        /// The time until SIGKILL, including the preStop hook.
+        /// The time until SIGKILL, including the preStop hook. Zero means SIGKILL at once.
         grace: Duration,
         /// For the Killing event.
         message: String,
+        /// Whether it is to be restarted, whatever its exit code.
+        restart: bool,
     },
+    /// Run the preStop hook of a sidecar whose turn to stop has not come yet.
+    PreStop {
+        /// The runtime's id.
+        id: String,
+        /// Its name.
+        name: String,
+        /// The time that the hook may take.
+        grace: Duration,
+    },
+    /// Put the exited containers aside, so that the pod starts over with its first init container.
+    StartOver,
     /// Stop a sandbox.
     StopSandbox {
         /// The runtime's id.
@@ -75,6 +90,8 @@ impl std::fmt::Display for Action {
             Self::CreateSandbox { attempt } => write!(formatter, "create sandbox {attempt}"),
             Self::Start { name, attempt } => write!(formatter, "start {name} ({attempt})"),
             Self::Kill { name, grace, .. } => write!(formatter, "kill {name} within {}", go_duration(*grace)),
+            Self::PreStop { name, .. } => write!(formatter, "run preStop of {name}"),
+            Self::StartOver => formatter.write_str("start over"),
             Self::StopSandbox { .. } => formatter.write_str("stop sandbox"),
             Self::RemoveContainer { id } => write!(formatter, "remove container {id}"),
             Self::RemoveSandbox { id } => write!(formatter, "remove sandbox {id}"),
@@ -98,13 +115,17 @@ pub struct Plan {
     /// No container runs and none will be started again.
     pub finished: bool,
     /// The reason and message with which the kubelet must terminate the pod.
-    pub termination: Option<Waiting>,
+    pub termination: Option<Termination>,
+    /// The pod terminates because its containers cannot run again. Their exit codes decide its phase.
+    pub completed: bool,
+    /// The containers are being stopped for a `RestartAllContainers` rule.
+    pub restarting_all: bool,
 }
 
 /// The inputs of [`plan`].
 #[derive(Debug, Clone, Copy)]
 pub struct Input<'a> {
-    /// The pod as the API has it.
+    /// The pod, with its allocated resources.
     pub pod: &'a Pod,
     /// Its containers.
     pub pod_containers: &'a [PodContainer],
@@ -130,40 +151,47 @@ struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    /// Reports an interrupted container as waiting. Once the API has seen it exit with 0, it rejects a status in which it runs again.
+    /// Reports a container as waiting if it runs again although its exit code says otherwise. Once the API has seen such an exit, it rejects
+    /// a status in which the container runs, and a Job would count it.
     fn hide_interruptions(&mut self) {
+        if self.plan.terminating {
+            return;
+        }
         for pod_container in self.input.pod_containers {
             let name = &pod_container.container.name;
-            let is_shown = self.plan.waiting.iter().any(|(waiting, _)| waiting == name);
-            if !self.plan.terminating
-                && !is_shown
-                && self.input.observed.latest(name).is_some_and(|last| self.was_interrupted(pod_container, last))
-            {
-                self.plan.waiting.push((name.clone(), Waiting { reason: "ContainerCreating".into(), message: String::new() }));
+            let Some(last) = self.input.observed.latest(name) else { continue };
+            let Some(code) = self.exit_code_or_killed(last) else { continue };
+            let looks_final = last.is_lost() || !spec::should_restart(self.input.pod, pod_container, code);
+            let reason = if self.is_superseded(last) {
+                "RestartingAllContainers"
+            } else if looks_final && self.was_interrupted(pod_container, last) {
+                "ContainerCreating"
+            } else {
+                continue;
+            };
+            if !self.plan.waiting.iter().any(|(waiting, _)| waiting == name) {
+                self.plan.waiting.push((name.clone(), Waiting { reason: reason.into(), message: String::new() }));
             }
         }
     }
 
     fn decide(&mut self) {
-        let pod = self.input.pod;
-        if pod.metadata.deletion_timestamp.is_some() || self.input.sync_state.removed_from_api {
-            return self.terminate(spec::deletion_grace_seconds(pod), true);
+        let Input { pod, sync_state, now, .. } = self.input;
+        if self.is_deleted() || sync_state.termination.is_some() || sync_state.completed || spec::is_terminal(pod) {
+            return self.terminate();
         }
-        if self.input.sync_state.termination.is_some() {
-            return self.terminate(self.spec_grace_seconds(), false);
+        let must_restart_all = self.must_restart_all();
+        if !must_restart_all && self.all_done() {
+            return self.complete();
         }
-        if spec::is_terminal(pod) || self.all_done() {
-            return self.terminate(self.spec_grace_seconds(), false);
-        }
-        if let Some(deadline) = spec::deadline(pod) {
-            if self.input.now >= deadline {
-                self.plan.termination = Some(Waiting {
-                    reason: "DeadlineExceeded".into(),
-                    message: "Pod was active on the node longer than the specified deadline".into(),
-                });
-                return self.terminate(self.spec_grace_seconds(), false);
+        if let Some(deadline) = sync_state.start_time.as_ref().and_then(|start| spec::deadline(pod, start.0)) {
+            if now >= deadline {
+                return self.fail("DeadlineExceeded", "Pod was active on the node longer than the specified deadline");
             }
             self.wake_at(deadline);
+        }
+        if must_restart_all {
+            return self.restart_all();
         }
         match self.input.observed.sandbox() {
             Some(sandbox) if is_outside_pod_cidr(pod, self.input.observed, self.input.sync_state) => self.relocate(sandbox),
@@ -174,6 +202,10 @@ impl<'a> Planner<'a> {
             }
             _ => self.new_sandbox(0),
         }
+    }
+
+    fn is_deleted(&self) -> bool {
+        self.input.pod.metadata.deletion_timestamp.is_some() || self.input.sync_state.removed_from_api
     }
 
     fn spec_grace_seconds(&self) -> i64 {
@@ -192,15 +224,19 @@ impl<'a> Planner<'a> {
 
     /// The exit code of a container that will not be restarted, in whichever sandbox it ran.
     fn final_exit_code(&self, pod_container: &PodContainer) -> Option<i32> {
-        let instance = self.input.observed.latest(&pod_container.container.name)?;
+        let instance = self.current(pod_container)?;
         self.exit_code_or_killed(instance)
             .filter(|code| !spec::should_restart(self.input.pod, pod_container, *code) && !self.was_interrupted(pod_container, instance))
     }
 
-    /// Whether a container exited with 0 only because it was killed, as after a failed probe. Its work is not done, so a Job must not count it.
+    /// Whether a container did not end by itself, so that its exit code says nothing about its work.
     fn was_interrupted(&self, pod_container: &PodContainer, instance: &ContainerInstance) -> bool {
-        let policy = spec::container_restart_policy(self.input.pod, pod_container);
-        policy == RestartPolicy::OnFailure && instance.exit_code() == Some(0) && self.input.sync_state.killed.contains(&instance.id)
+        self.input.sync_state.killed.contains(&instance.id) || (instance.is_lost() && pod_container.role != Role::Ephemeral)
+    }
+
+    /// Whether a container is restarted after the kubelet has killed it for a failure.
+    fn restarts_on_failure(&self, pod_container: &PodContainer) -> bool {
+        spec::container_restart_policy(self.input.pod, pod_container) != RestartPolicy::Never
     }
 
     fn with_role(&self, role: Role) -> impl Iterator<Item = &'a PodContainer> {
@@ -211,13 +247,18 @@ impl<'a> Planner<'a> {
     fn exit_code_or_killed(&self, instance: &ContainerInstance) -> Option<i32> {
         match &instance.state {
             State::Exited { code, .. } => Some(*code),
-            State::Unknown => Some(137),
+            State::Unknown => Some(UNKNOWN_EXIT_CODE),
             _ => None,
         }
     }
 
-    fn kill_action(&self, instance: &ContainerInstance, grace: Duration, message: String) -> Action {
-        Action::Kill { id: instance.id.clone(), name: instance.name.clone(), grace, message }
+    /// The spec of an instance. An orphaned pod has none.
+    fn spec_of(&self, instance: &ContainerInstance) -> Option<&'a PodContainer> {
+        self.input.pod_containers.iter().find(|pod_container| pod_container.container.name == instance.name)
+    }
+
+    fn kill(&mut self, instance: &ContainerInstance, grace: Duration, message: String, restart: bool) {
+        self.plan.actions.push(Action::Kill { id: instance.id.clone(), name: instance.name.clone(), grace, message, restart });
     }
 
     /// Removes all but the two newest instances of each container, and the old sandboxes that have no container left.
@@ -239,5 +280,5 @@ impl<'a> Planner<'a> {
 
 /// A grace period of `seconds`, raised to the minimum.
 fn grace_period(seconds: i64) -> Duration {
-    Duration::from_secs(seconds.max(MIN_GRACE_SECONDS) as u64)
+    Duration::from_secs(seconds.max(0).unsigned_abs()).max(MIN_GRACE_PERIOD)
 }

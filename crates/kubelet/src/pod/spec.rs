@@ -5,6 +5,8 @@ use k8s_openapi::jiff::Timestamp;
 use kube::Resource;
 use sha2::{Digest, Sha256};
 
+const RESTART_ALL_CONTAINERS: &str = "RestartAllContainers";
+
 /// The role of a container in its pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
@@ -31,6 +33,11 @@ impl PodContainer {
     /// Its postStart hook.
     pub fn post_start(&self) -> Option<&LifecycleHandler> {
         self.container.lifecycle.as_ref()?.post_start.as_ref()
+    }
+
+    /// Its preStop hook.
+    pub fn pre_stop(&self) -> Option<&LifecycleHandler> {
+        self.container.lifecycle.as_ref()?.pre_stop.as_ref()
     }
 }
 
@@ -86,15 +93,31 @@ pub fn container_restart_policy(pod: &Pod, pod_container: &PodContainer) -> Rest
     }
 }
 
+/// The action of the first of a container's `restartPolicyRules` that matches an exit code.
+fn rule_action(container: &Container, exit_code: i32) -> Option<&str> {
+    let mut rules = container.restart_policy_rules.iter().flatten();
+    let rule = rules.find(|rule| {
+        rule.exit_codes
+            .as_ref()
+            .is_some_and(|codes| (codes.operator == "In") == codes.values.iter().flatten().any(|code| *code == exit_code))
+    });
+    rule.map(|rule| rule.action.as_str())
+}
+
+/// Whether a container's exit with this code restarts all containers of its pod.
+pub fn restarts_all(container: &Container, exit_code: i32) -> bool {
+    rule_action(container, exit_code) == Some(RESTART_ALL_CONTAINERS)
+}
+
+/// Whether any exit of a container can restart all containers of its pod.
+pub fn may_restart_all(container: &Container) -> bool {
+    container.restart_policy_rules.iter().flatten().any(|rule| rule.action == RESTART_ALL_CONTAINERS)
+}
+
 /// Whether a container that exited with this code must be restarted.
 pub fn should_restart(pod: &Pod, pod_container: &PodContainer, exit_code: i32) -> bool {
-    for rule in pod_container.container.restart_policy_rules.iter().flatten() {
-        if let Some(codes) = &rule.exit_codes {
-            let listed = codes.values.iter().flatten().any(|code| *code == exit_code);
-            if (codes.operator == "In") == listed && rule.action == "Restart" {
-                return true;
-            }
-        }
+    if rule_action(&pod_container.container, exit_code).is_some() {
+        return true;
     }
     match container_restart_policy(pod, pod_container) {
         RestartPolicy::Always => true,
@@ -173,15 +196,14 @@ pub fn deletion_grace_seconds(pod: &Pod) -> i64 {
         .max(0)
 }
 
-/// Whether the pod's phase in the API is terminal.
+/// Whether the pod's phase in the API is terminal. A static pod runs whatever its mirror pod says.
 pub fn is_terminal(pod: &Pod) -> bool {
-    matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"))
+    pod.status.as_ref().is_some_and(super::phase::is_terminal) && !crate::sources::is_static(pod)
 }
 
-/// When the pod's `activeDeadlineSeconds` expire.
-pub fn deadline(pod: &Pod) -> Option<Timestamp> {
+/// When the `activeDeadlineSeconds` of a pod that started at `start` expire.
+pub fn deadline(pod: &Pod, start: Timestamp) -> Option<Timestamp> {
     let seconds = pod.spec.as_ref()?.active_deadline_seconds?;
-    let start = pod.status.as_ref()?.start_time.as_ref()?.0;
     start.checked_add(std::time::Duration::from_secs(seconds.max(0) as u64)).ok()
 }
 

@@ -18,7 +18,7 @@ pub(super) fn host_path(config: &KubeletConfig, uid: &str, container: &str, atte
     config.pod_dir(uid).join("containers").join(container).join(attempt.to_string())
 }
 
-/// The termination message of an exited container. If it left none, the runtime's message.
+/// The termination message of an exited container. It follows the runtime's message, if there is one.
 pub(super) fn read(config: &KubeletConfig, uid: &str, status: &cri::ContainerStatus, metadata: &cri::ContainerMetadata) -> String {
     let mut message = read_file_tail(&host_path(config, uid, &metadata.name, metadata.attempt)).unwrap_or_default();
     let policy = status.annotations.get(labels::TERMINATION_POLICY).map(String::as_str);
@@ -26,7 +26,8 @@ pub(super) fn read(config: &KubeletConfig, uid: &str, status: &cri::ContainerSta
         let lines = crate::logs::last_lines(Path::new(&status.log_path), MAX_LOG_LINES).unwrap_or_default();
         message = String::from_utf8_lossy(&lines[lines.len().saturating_sub(MAX_LOG_BYTES)..]).into_owned();
     }
-    if message.is_empty() { status.message.clone() } else { message }
+    let separator = if message.is_empty() || status.message.is_empty() { "" } else { ": " };
+    format!("{}{separator}{message}", status.message)
 }
 
 /// Reads only the end of the file, since the container controls its size.

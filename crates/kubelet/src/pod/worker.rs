@@ -1,310 +1,328 @@
-//! The pod worker: one task for each pod. It repeats a sync (observe, plan, report the status, execute) whenever something changes.
+//! The pod worker: one task for each pod. It repeats a sync (observe, plan, publish the status, execute) whenever something changes.
+//!
+//! A sync waits only for the runtime. Whatever may wait for the API, a registry, a volume or a container runs as a task beside it.
 
 mod actions;
+mod admission;
+mod checkpoint;
 mod handle;
 mod network;
 mod probes;
 mod reporting;
+mod resizing;
+mod starting;
+mod status_writer;
+mod stopping;
+mod task;
+#[cfg(test)]
+mod tests;
+mod volumes;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use tricorn_client::EventKind::{Normal, Warning};
+use tricorn_client::EventKind::{self, Normal};
 
 use super::observe::observe;
 use super::observed::{Observed, SyncState, Waiting};
 use super::plan::{self, Action, Plan};
 use super::spec::{self, PodContainer};
-use super::{admission, start};
+use super::{phase, status};
 use crate::context::Context;
 use crate::error::Result;
-use crate::prober::{Kind, Report};
-use actions::Pull;
+use crate::metrics::{self, Event};
+use crate::prober::{Decision, Kind};
+use checkpoint::Checkpoint;
+use handle::{Shared, Stage};
 use network::Attachment;
+use starting::Preparation;
+use stopping::Stop;
+use task::Task;
 
-pub use handle::{Termination, WorkerHandle};
+pub use super::observed::Termination;
+pub use handle::WorkerHandle;
 
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// How often the volumes that are made from API objects are refreshed.
-const VOLUME_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// How often the pod is synced without any event.
-const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the pod is synced without any event. The pod manager's relist finds lost events sooner.
+const RESYNC_INTERVAL: Duration = Duration::from_mins(5);
 /// CRI lags behind containerd's exit events. After one, CRI is polled at this interval until it agrees.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const EXIT_POLL_TIMEOUT: Duration = Duration::from_secs(5);
-const PROBE_REPORT_QUEUE_LENGTH: usize = 64;
+const DECISION_QUEUE_LENGTH: usize = 16;
 /// Syncs that may follow each other without a pause.
 const MAX_CONSECUTIVE_SYNCS: usize = 32;
 
-/// The containers whose exit event has arrived, and when. An entry stays until CRI reports the exit too.
-type PendingExits = Arc<Mutex<HashMap<String, Instant>>>;
-
 struct Worker {
     context: Arc<Context>,
+    shared: Arc<Shared>,
     pods: watch::Receiver<Arc<Pod>>,
-    wake: Arc<Notify>,
-    pending_exits: PendingExits,
-    removed_from_api: CancellationToken,
     pod_cidr: watch::Receiver<Option<IpNet>>,
+    /// The pod with its allocated resources.
+    pod: Arc<Pod>,
+    /// The status that was last computed. Before that, the last one that an earlier worker is known to have computed.
+    status: Arc<PodStatus>,
     sync_state: SyncState,
-    observed: Observed,
-    observed_at: Instant,
-    is_first_sync: bool,
+    checkpoint: Checkpoint,
+    observed: Arc<Observed>,
+    /// `None` before the first sync.
+    observed_at: Option<Instant>,
+    /// Whether the runtime may have changed since. A new version of the pod or a probe's result alone does not change it.
+    must_observe: bool,
+    /// When the kubelet first saw the pod, until its containers all run. `None` if an earlier kubelet has started it.
+    starting_since: Option<Instant>,
+    /// Whether this worker has started a container.
+    has_launched: bool,
     attachment: Attachment,
-    /// Whether admission has accepted or rejected the pod.
-    admission_checked: bool,
     probes: HashMap<(String, Kind), AbortOnDropHandle<()>>,
-    reports: (mpsc::Sender<Report>, mpsc::Receiver<Report>),
-    kills: JoinSet<String>,
-    /// The grace period of each container that is being killed, by ID.
-    kill_grace_periods: HashMap<String, Duration>,
-    hooks: JoinSet<(String, bool)>,
-    /// Image pulls in progress, by container name.
-    pulls: HashMap<String, Pull>,
-    /// The status that was last written to the API.
-    last_status: Option<PodStatus>,
-    /// The pod's resource version before that write, until the watch delivers another version.
-    status_base_version: Option<String>,
-    status_written_at: Instant,
+    decisions: (mpsc::Sender<Decision>, mpsc::Receiver<Decision>),
+    /// The containers that are being stopped, by ID.
+    stops: HashMap<String, Stop>,
+    post_starts: JoinSet<(String, bool)>,
+    /// The starts that are being prepared, by container name.
+    preparations: HashMap<String, Preparation>,
+    /// Sets up the volumes for a new sandbox.
+    mounting: Option<Task<Result<(), Waiting>>>,
+    refresher: Option<AbortOnDropHandle<()>>,
+    resize_retry_at: Option<Instant>,
     /// The message of each container's last BackOff event.
     backoff_messages: HashMap<String, String>,
-    volumes_refreshed_at: Option<Instant>,
     /// Whether the current run of failed syncs has been logged.
     warned_sync: bool,
-    /// Whether the current run of failed volume refreshes has been logged.
-    warned_refresh: bool,
 }
 
-/// What to do after a sync.
+/// What to do after a sync or an action.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Next {
     /// Sync again at once.
     Again,
-    /// Wait for a change, or until then.
-    Wait(Instant),
+    /// Wait for a change.
+    Wait,
     /// The pod is gone, and the worker ends.
     Done,
 }
 
 impl Worker {
-    fn new(
-        context: Arc<Context>,
-        pods: watch::Receiver<Arc<Pod>>,
-        (wake, pending_exits, removed_from_api): (Arc<Notify>, PendingExits, CancellationToken),
-    ) -> Self {
+    fn new(context: Arc<Context>, shared: Arc<Shared>, pods: watch::Receiver<Arc<Pod>>) -> Self {
+        let pod = pods.borrow().clone();
+        let (checkpoint, mut sync_state) = Checkpoint::load(&context.config, &pod);
+        sync_state.completed |= shared.stage() >= Stage::Finished;
+        let in_api = || pod.status.clone().filter(|status| spec::is_terminal(&pod) || !phase::is_terminal(status));
+        let status = shared.status().unwrap_or_else(|| Arc::new(sync_state.final_status.clone().or_else(in_api).unwrap_or_default()));
+        sync_state.start_time = status.start_time.clone().or(sync_state.start_time).or_else(|| Some(Time(Timestamp::now())));
         Self {
             pod_cidr: context.pod_cidr.subscribe(),
             context,
+            shared,
             pods,
-            wake,
-            pending_exits,
-            removed_from_api,
-            sync_state: SyncState::default(),
-            observed: Observed::default(),
-            observed_at: Instant::now(),
-            is_first_sync: true,
+            pod,
+            status,
+            sync_state,
+            checkpoint,
+            observed: Arc::default(),
+            observed_at: None,
+            must_observe: true,
+            starting_since: Some(Instant::now()),
+            has_launched: false,
             attachment: Attachment::default(),
-            admission_checked: false,
             probes: HashMap::new(),
-            reports: mpsc::channel(PROBE_REPORT_QUEUE_LENGTH),
-            kills: JoinSet::new(),
-            kill_grace_periods: HashMap::new(),
-            hooks: JoinSet::new(),
-            pulls: HashMap::new(),
-            last_status: None,
-            status_base_version: None,
-            status_written_at: Instant::now(),
+            decisions: mpsc::channel(DECISION_QUEUE_LENGTH),
+            stops: HashMap::new(),
+            post_starts: JoinSet::new(),
+            preparations: HashMap::new(),
+            mounting: None,
+            refresher: None,
+            resize_retry_at: None,
             backoff_messages: HashMap::new(),
-            volumes_refreshed_at: None,
             warned_sync: false,
-            warned_refresh: false,
         }
     }
 
     async fn run(mut self) {
         let mut syncs = 0;
         loop {
-            // Read before the pod, because the handle sets the pod's grace period before it cancels the token.
-            self.sync_state.removed_from_api = self.removed_from_api.is_cancelled();
-            self.sync_state.pod_cidr = *self.pod_cidr.borrow_and_update();
-            let pod = self.pods.borrow_and_update().clone();
-            let result = Box::pin(self.sync(&pod)).await;
-            self.log_sync_result(&pod, &result);
+            let result = Box::pin(self.sync()).await;
+            self.log_sync_result(result.as_ref().err());
             let until = match result {
-                Ok(Next::Done) => return self.detach(&pod),
-                Ok(Next::Again) if syncs < MAX_CONSECUTIVE_SYNCS => {
-                    syncs += 1;
+                Ok((Next::Done, _)) => break,
+                Ok((Next::Wait, until)) => until,
+                Ok((Next::Again, _)) if syncs < MAX_CONSECUTIVE_SYNCS => {
+                    (syncs, self.must_observe) = (syncs + 1, true);
                     continue;
                 }
-                Ok(Next::Again) => Instant::now() + RETRY_DELAY,
-                Ok(Next::Wait(until)) => until,
-                Err(_) => Instant::now() + RETRY_DELAY,
+                Ok((Next::Again, _)) | Err(_) => {
+                    self.must_observe = true;
+                    Instant::now() + RETRY_DELAY
+                }
             };
             syncs = 0;
             self.wait(until).await;
         }
+        self.checkpoint.remove();
+        metrics::record(Event::PodRemoved(spec::uid(&self.pod)));
     }
 
     /// Logs the first of consecutive failures, and the recovery. An API outage is logged by the client instead.
-    fn log_sync_result(&mut self, pod: &Pod, result: &Result<Next>) {
-        match result {
-            Ok(_) if std::mem::take(&mut self.warned_sync) => tracing::info!(pod = spec::display(pod), "the pod is in sync again"),
-            Ok(_) => {}
-            Err(error) if error.is_api_unavailable() || std::mem::replace(&mut self.warned_sync, true) => {
+    fn log_sync_result(&mut self, error: Option<&crate::Error>) {
+        let pod = &self.pod;
+        match error {
+            None if std::mem::take(&mut self.warned_sync) => tracing::info!(pod = spec::display(pod), "the pod is in sync again"),
+            None => {}
+            Some(error) if error.is_api_unavailable() || std::mem::replace(&mut self.warned_sync, true) => {
                 tracing::debug!(pod = spec::display(pod), %error, "failed to sync a pod; retrying");
             }
-            Err(error) => tracing::warn!(pod = spec::display(pod), %error, "failed to sync a pod; retrying"),
+            Some(error) => tracing::warn!(pod = spec::display(pod), %error, "failed to sync a pod; retrying"),
         }
-    }
-
-    /// Whether the latest version of the pod is being deleted, or is gone. The objects that it uses may be gone too, so failures are expected.
-    fn is_being_deleted(&self) -> bool {
-        self.pods.borrow().metadata.deletion_timestamp.is_some() || self.removed_from_api.is_cancelled()
     }
 
     /// Waits for the next event that needs a sync, or until `until`.
     async fn wait(&mut self, until: Instant) {
         tokio::select! {
             // A closed channel means that the pod manager is shutting down, and will cancel this task.
-            changed = self.pods.changed() => if changed.is_err() { std::future::pending::<()>().await },
-            () = self.removed_from_api.cancelled(), if !self.sync_state.removed_from_api => {}
-            () = self.wake.notified() => {}
+            Ok(()) = self.pods.changed() => {}
+            () = self.shared.removed_from_api.cancelled(), if !self.sync_state.removed_from_api => {}
+            () = self.shared.wake.notified() => self.must_observe = true,
+            () = self.shared.retry.notified(), if self.is_missing_an_object() => self.retry_now(),
             Ok(()) = self.pod_cidr.changed() => {}
-            Some(report) = self.reports.1.recv() => self.handle_probe_report(report),
-            Some(killed) = self.kills.join_next() => {
-                if let Ok(id) = killed {
-                    self.kill_grace_periods.remove(&id);
-                }
-            }
-            Some(hook) = self.hooks.join_next() => {
+            Some(decision) = self.decisions.1.recv() => self.accept_decision(decision),
+            Some(hook) = self.post_starts.join_next() => {
                 if let Ok((id, succeeded)) = hook {
                     self.sync_state.post_start_running.remove(&id);
                     self.sync_state.post_start_done.extend(succeeded.then_some(id));
                 }
             }
-            () = tokio::time::sleep_until(until) => {}
+            () = tokio::time::sleep_until(until) => self.must_observe = true,
         }
     }
 
-    /// Observes the pod, plans, reports its status and executes the plan.
-    async fn sync(&mut self, pod: &Arc<Pod>) -> Result<Next> {
-        // While the API is unresponsive, a sync can take longer than a probe period.
-        while let Ok(report) = self.reports.1.try_recv() {
-            self.handle_probe_report(report);
+    /// Observes the pod, plans, publishes its status and executes the plan. Also returns when to sync again without an event.
+    async fn sync(&mut self) -> Result<(Next, Instant)> {
+        let began = Instant::now();
+        // Read before the pod, because the handle sets the pod's grace period before it cancels the token.
+        self.sync_state.removed_from_api = self.shared.removed_from_api.is_cancelled();
+        self.sync_state.pod_cidr = *self.pod_cidr.borrow_and_update();
+        let desired = self.pods.borrow_and_update().clone();
+        let (is_first, is_update) = (self.observed_at.is_none(), !self.must_observe);
+        while let Ok(decision) = self.decisions.1.try_recv() {
+            self.accept_decision(decision);
         }
-        self.observed_at = Instant::now();
-        self.observed = observe(&self.context, spec::uid(pod), &self.observed).await?;
-        let pod_containers = spec::all_containers(pod);
-        if std::mem::take(&mut self.is_first_sync) {
-            self.restore_running_containers(pod, &pod_containers);
+        self.observe().await?;
+        self.admit(&desired).await?;
+        let inputs_changed = self.allocate(&desired);
+        let pod_containers = spec::all_containers(&self.pod);
+        let observed = self.observed_and_removed(&pod_containers);
+        self.sync_state.retain(&observed);
+        self.track_resize(&pod_containers);
+        let plan = self.plan(&pod_containers, &observed);
+        if plan.finished {
+            self.release();
         }
-        self.admit(pod).await?;
-        let mut plan = self.plan(pod, &pod_containers);
-        if let Some(termination) = plan.termination.take() {
-            if !termination.reason.is_empty() {
-                self.context.recorder.event_about(spec::reference(pod, None), Normal, &termination.reason, termination.message.clone());
-            }
-            self.sync_state.termination = Some(termination);
-            plan = self.plan(pod, &pod_containers);
-        }
-        if plan.terminating {
-            self.sync_state.terminating_since.get_or_insert_with(Timestamp::now);
-        }
-        self.sync_probes(pod, &pod_containers);
-        self.record_backoff_events(pod, &plan);
-        let attached = self.sync_network(pod).await;
-        plan.actions.retain(|action| attached.is_ok() || !matches!(action, Action::Start { .. }));
-        let reported = if self.sync_state.removed_from_api { Ok(()) } else { self.report_status(pod, &pod_containers, &plan).await };
-        // Containers are managed during an API outage too. Only Finish waits, since it removes the state that the final status is made from.
-        plan.actions.retain(|action| reported.is_ok() || !matches!(action, Action::Finish { .. }));
-        let executed = self.execute_actions(pod, &pod_containers, &plan.actions).await;
-        if matches!(executed, Ok(Next::Done | Next::Again)) {
-            return executed;
-        }
-        if reported.is_ok() {
-            // Also after a failed action, such as the removal of an exited container.
-            self.refresh_volumes(pod, &plan).await;
-        }
-        executed.and(reported).and(attached).map(|()| Next::Wait(self.next_sync_time(&plan)))
+        self.sync_probes(&pod_containers, plan.terminating);
+        self.publish(&pod_containers, &observed, &plan);
+        self.sync_refresher(&plan, inputs_changed);
+        self.save_checkpoint();
+        let resized = self.resize(&pod_containers, &plan).await;
+        let attached = self.sync_network().await;
+        let executed = self.execute(&pod_containers, &observed, &plan).await;
+        let kind = match (plan.terminating, is_first, is_update) {
+            (true, ..) => "kill",
+            (_, true, _) => "create",
+            (.., true) => "update",
+            _ => "sync",
+        };
+        metrics::record(Event::PodSync(kind, began.elapsed()));
+        let next = match executed? {
+            Next::Wait => attached.map(|()| resized)?,
+            next => next,
+        };
+        Ok((next, self.next_sync_time(&plan)))
     }
 
-    /// Fails a new pod that admission rejects. A pod that already has a sandbox keeps running, whichever version of the kubelet started it.
-    async fn admit(&mut self, pod: &Pod) -> Result<()> {
-        let is_terminating = spec::is_terminal(pod) || pod.metadata.deletion_timestamp.is_some() || self.sync_state.removed_from_api;
-        if self.admission_checked || is_terminating || !self.observed.sandboxes.is_empty() {
+    async fn observe(&mut self) -> Result<()> {
+        // This observation also covers the events that arrived during the last sync.
+        self.must_observe |= self.shared.wake.notified().now_or_never().is_some();
+        if !self.must_observe {
             return Ok(());
         }
-        if let Err(Waiting { reason, message }) = admission::check(&self.context, pod).await? {
-            self.context.recorder.event_about(spec::reference(pod, None), Warning, &reason, message.clone());
-            self.sync_state.termination = Some(Waiting { reason, message: format!("{}{message}", admission::REJECTED) });
+        let now = Instant::now();
+        self.observed = Arc::new(observe(&self.context, spec::uid(&self.pod), &self.observed).await?);
+        self.must_observe = false;
+        if self.observed_at.replace(now).is_none() && !self.observed.sandboxes.is_empty() {
+            self.starting_since = None;
+            self.restore_running_containers();
         }
-        self.admission_checked = true;
         Ok(())
     }
 
-    fn plan(&self, pod: &Pod, pod_containers: &[PodContainer]) -> Plan {
-        plan::plan(plan::Input { pod, pod_containers, observed: &self.observed, sync_state: &self.sync_state, now: Timestamp::now() })
+    /// What the runtime has, and the containers that only the status still knows.
+    fn observed_and_removed(&self, pod_containers: &[PodContainer]) -> Arc<Observed> {
+        let (mut observed, removed) = (self.observed.clone(), status::removed_instances(pod_containers, &self.observed, &self.status));
+        if !removed.is_empty() {
+            Arc::make_mut(&mut observed).containers.extend(removed);
+        }
+        observed
+    }
+
+    /// Plans, and keeps the decisions that must hold for later plans.
+    fn plan(&mut self, pod_containers: &[PodContainer], observed: &Observed) -> Plan {
+        let now = Timestamp::now();
+        let mut plan = plan::plan(plan::Input { pod: &self.pod, pod_containers, observed, sync_state: &self.sync_state, now });
+        if let Some(termination) = plan.termination.take() {
+            self.event(None, Normal, &termination.reason, termination.message.clone());
+            self.accept_termination(termination);
+        }
+        let sync_state = &mut self.sync_state;
+        sync_state.completed |= plan.completed || plan.finished;
+        sync_state.terminating_since = plan.terminating.then(|| sync_state.terminating_since.unwrap_or(now));
+        for action in &plan.actions {
+            if let Action::Kill { id, restart: true, .. } = action {
+                sync_state.killed.insert(id.clone());
+            }
+        }
+        plan
     }
 
     fn next_sync_time(&self, plan: &Plan) -> Instant {
         let now = Instant::now();
-        let mut next = now + RESYNC_INTERVAL;
-        if let Some(wake) = plan.wake {
-            let left = Duration::try_from(wake.duration_since(Timestamp::now())).unwrap_or_default();
-            next = next.min(now + left + Duration::from_millis(5));
-        }
-        if let Some(refreshed) = self.volumes_refreshed_at {
-            next = next.min((refreshed + VOLUME_REFRESH_INTERVAL).max(now));
-        }
-        if self.has_unconfirmed_exit(now) { next.min(now + EXIT_POLL_INTERVAL) } else { next }
+        let left = |wake: Timestamp| Duration::try_from(wake.duration_since(Timestamp::now())).unwrap_or_default();
+        let planned = plan.wake.map(|wake| now + left(wake).min(RESYNC_INTERVAL) + Duration::from_millis(5));
+        let exit_poll = self.has_unconfirmed_exit(now).then(|| now + EXIT_POLL_INTERVAL);
+        [planned, exit_poll, self.resize_retry_at].into_iter().flatten().fold(now + RESYNC_INTERVAL, Instant::min)
     }
 
     /// Whether CRI has yet to confirm an exit event.
     fn has_unconfirmed_exit(&self, now: Instant) -> bool {
-        let mut pending_exits = self.pending_exits.lock();
-        let running = |id: &String| self.observed.containers.iter().any(|instance| instance.id == *id && instance.running());
+        let mut pending_exits = self.shared.pending_exits.lock();
+        let observed = &self.observed;
+        let runs = |id: &String| {
+            observed.containers.iter().any(|instance| instance.id == *id && instance.running())
+                || observed.sandboxes.iter().any(|sandbox| sandbox.id == *id && sandbox.ready)
+        };
         // An event that arrived after the last observation may be for a container that was not observed yet.
         pending_exits
-            .retain(|id, received| now.duration_since(*received) < EXIT_POLL_TIMEOUT && (*received > self.observed_at || running(id)));
+            .retain(|id, received| now.duration_since(*received) < EXIT_POLL_TIMEOUT && (Some(*received) > self.observed_at || runs(id)));
         !pending_exits.is_empty()
     }
 
     /// The address that probes and hooks connect to.
-    fn address(&self, pod: &Pod) -> Option<IpAddr> {
-        if spec::host_network(pod) {
+    fn address(&self) -> Option<IpAddr> {
+        if spec::host_network(&self.pod) {
             return Some(self.context.config.node_ip);
         }
         self.observed.addresses().first().and_then(|address| address.parse().ok())
     }
 
-    /// Refreshes the volumes that are made from API objects, if that is due.
-    async fn refresh_volumes(&mut self, pod: &Pod, plan: &Plan) {
-        if self.volumes_refreshed_at.is_some_and(|refreshed| refreshed.elapsed() < VOLUME_REFRESH_INTERVAL) {
-            return;
-        }
-        let is_done = plan.finished || self.sync_state.removed_from_api;
-        if is_done || !self.observed.containers.iter().any(super::observed::ContainerInstance::running) {
-            // The refresh is due once a container runs again, and must not wake the worker before that.
-            self.volumes_refreshed_at = None;
-            return;
-        }
-        // A terminating pod may run for hours and still needs its token. Its ConfigMaps and Secrets may already be deleted.
-        let tokens_only = pod.metadata.deletion_timestamp.is_some().then(|| crate::volumes::with_tokens_only(pod));
-        match start::set_up_volumes(&self.context, tokens_only.as_ref().unwrap_or(pod), self.observed.addresses()).await {
-            Ok(_) => self.warned_refresh = false,
-            Err(_) if self.is_being_deleted() || std::mem::replace(&mut self.warned_refresh, true) => {}
-            Err(failed) => tracing::warn!(pod = spec::display(pod), error = failed.message, "failed to refresh a pod's volumes; retrying"),
-        }
-        self.volumes_refreshed_at = Some(Instant::now());
+    fn event(&self, container: Option<&str>, kind: EventKind, reason: &str, message: String) {
+        self.context.recorder.event_about(spec::reference(&self.pod, container), kind, reason, message);
     }
 }

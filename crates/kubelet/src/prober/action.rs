@@ -10,14 +10,15 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use super::http::HttpGet;
+use super::http::{HttpGet, Response};
 use crate::cri::Cri;
 use crate::pod::env::expand;
-use crate::pod::status::named_port;
 use crate::size_limit::SizeLimit;
 
 /// Output of a probe that is kept for its event.
 pub(super) const MAX_OUTPUT_BYTES: usize = 10 << 10;
+
+const PROBE_USER_AGENT: &str = "kube-probe/1.36";
 
 /// The outcome of an action: a success, perhaps with a warning, or a failure with its cause.
 pub type Outcome = Result<Option<String>, String>;
@@ -44,6 +45,11 @@ pub enum Action {
     Sleep(Duration),
 }
 
+/// The number of the container's port called `name`.
+fn named_port(container: &Container, name: &str) -> Option<i32> {
+    container.ports.iter().flatten().find(|port| port.name.as_deref() == Some(name)).map(|port| port.container_port)
+}
+
 fn port(container: &Container, port: &IntOrString) -> Result<u16, String> {
     let number = match port {
         IntOrString::Int(number) => Some(*number),
@@ -60,8 +66,9 @@ fn join(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-fn http(get: &HTTPGetAction, container: &Container, address: IpAddr, user_agent: &'static str) -> Result<HttpGet, String> {
-    let host = get.host.clone().filter(|host| !host.is_empty()).unwrap_or_else(|| address.to_string());
+fn http(get: &HTTPGetAction, container: &Container, address: Option<IpAddr>, user_agent: &'static str) -> Result<HttpGet, String> {
+    let host = get.host.clone().filter(|host| !host.is_empty()).or_else(|| address.map(|address| address.to_string()));
+    let host = host.ok_or("the pod has no address")?;
     let scheme = if get.scheme.as_deref() == Some("HTTPS") { "https" } else { "http" };
     let path = get.path.as_deref().unwrap_or_default();
     let url = format!("{scheme}://{}/{}", join(&host, port(container, &get.port)?), path.strip_prefix('/').unwrap_or(path));
@@ -69,10 +76,10 @@ fn http(get: &HTTPGetAction, container: &Container, address: IpAddr, user_agent:
     Ok(HttpGet { url: url.parse().map_err(|error| format!("invalid URL {url:?}: {error}"))?, headers, user_agent })
 }
 
-fn outcome_of_status(status: http::StatusCode) -> Outcome {
-    match status.as_u16() {
+fn outcome_of_response(response: Response) -> Outcome {
+    match response.status.as_u16() {
         200..300 => Ok(None),
-        code @ 300..400 => Ok(Some(format!("Probe terminated redirects at statuscode {code}: only those to the same host are followed"))),
+        300..400 => Ok(Some(format!("Probe terminated redirects, Response body: {}", String::from_utf8_lossy(&response.body)))),
         code => Err(format!("HTTP probe failed with statuscode: {code}")),
     }
 }
@@ -86,7 +93,7 @@ impl Action {
             let mut size_limit = SizeLimit::COMMAND;
             exec.command.iter().flatten().map(|word| expand(word, &known, &mut size_limit)).collect::<Result<_, _>>().map(Self::Exec)
         } else if let Some(get) = &probe.http_get {
-            http(get, container, address, "kube-probe/1.36").map(Self::HttpProbe)
+            http(get, container, Some(address), PROBE_USER_AGENT).map(Self::HttpProbe)
         } else if let Some(socket) = &probe.tcp_socket {
             let host = socket.host.clone().filter(|host| !host.is_empty()).unwrap_or_else(|| address.to_string());
             Ok(Self::Tcp(join(&host, port(container, &socket.port)?)))
@@ -99,7 +106,7 @@ impl Action {
     }
 
     /// A lifecycle hook's action.
-    pub fn of_hook(hook: &LifecycleHandler, container: &Container, address: IpAddr) -> Result<Self, String> {
+    pub fn of_hook(hook: &LifecycleHandler, container: &Container, address: Option<IpAddr>) -> Result<Self, String> {
         if let Some(exec) = &hook.exec {
             Ok(Self::Exec(exec.command.clone().unwrap_or_default()))
         } else if let Some(get) = &hook.http_get {
@@ -120,7 +127,7 @@ impl Action {
     pub async fn try_run(&self, cri: &Cri, container_id: &str, timeout: Duration) -> crate::Result<Outcome> {
         let network = async {
             Ok(match self {
-                Self::HttpProbe(get) => get.send().await.and_then(outcome_of_status),
+                Self::HttpProbe(get) => get.send().await.and_then(outcome_of_response),
                 Self::HttpHook(get) => get.send().await.map(|_| None),
                 Self::Tcp(address) => connect(address).await.map(|_| None),
                 Self::Grpc { address, service } => grpc(*address, service).await.map(|()| None),
@@ -132,7 +139,7 @@ impl Action {
             })
         };
         // For exec the runtime enforces the timeout, because it can kill the process.
-        let outer = if matches!(self, Self::Exec(_)) { timeout + Duration::from_secs(15) } else { timeout };
+        let outer = if matches!(self, Self::Exec(_)) { timeout.saturating_add(Duration::from_secs(15)) } else { timeout };
         match tokio::time::timeout(outer, network).await {
             Ok(result) => result,
             Err(_) => Ok(Err(match self {
@@ -180,10 +187,17 @@ pub(super) async fn connect(address: &str) -> Result<TcpStream, String> {
 }
 
 async fn grpc(address: SocketAddr, service: &str) -> Result<(), String> {
-    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}")).map_err(|error| error.to_string())?;
-    let channel = endpoint.connect().await.map_err(|error| format!("error: failed to connect service \"{address}\": {error}"))?;
+    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}"));
+    let endpoint = endpoint.and_then(|endpoint| endpoint.user_agent(PROBE_USER_AGENT)).map_err(|error| error.to_string())?;
+    let channel = endpoint.connect().await.map_err(|error| format!("error: failed to connect service at \"{address}\": {error}"))?;
     let response = HealthClient::new(channel).check(HealthCheckRequest { service: service.to_owned() }).await;
-    match response.map_err(|status| format!("error: health rpc failed: {}", status.message()))?.into_inner().status() {
+    let failed = |status: tonic::Status| match status.code() {
+        tonic::Code::Unimplemented => {
+            format!("error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {}", status.message())
+        }
+        code => format!("error: health rpc probe failed: rpc error: code = {code:?} desc = {}", status.message()),
+    };
+    match response.map_err(failed)?.into_inner().status() {
         ServingStatus::Serving => Ok(()),
         status => Err(format!("service unhealthy (responded with \"{}\")", status.as_str_name())),
     }
@@ -205,6 +219,13 @@ mod tests {
         let _server = tokio::task::JoinSet::from_iter([Server::builder().add_service(health).serve_with_incoming(incoming)]);
         assert_eq!(grpc(address, "").await, Ok(()));
         assert_eq!(grpc(address, "down").await.unwrap_err(), "service unhealthy (responded with \"NOT_SERVING\")");
-        assert!(grpc(address, "unknown").await.unwrap_err().starts_with("error: health rpc failed"));
+        assert!(grpc(address, "unknown").await.unwrap_err().starts_with("error: health rpc probe failed"));
+    }
+
+    #[test]
+    fn a_command_gets_the_variables_that_have_literal_values() {
+        let probe = serde_json::from_value(serde_json::json!({"exec": {"command": ["test", "$(A)"]}})).unwrap();
+        let container = serde_json::from_value(serde_json::json!({"name": "c", "env": [{"name": "A", "value": "a"}]})).unwrap();
+        assert_eq!(Action::of_probe(&probe, &container, [127, 0, 0, 1].into()), Ok(Action::Exec(vec!["test".into(), "a".into()])));
     }
 }

@@ -1,10 +1,11 @@
 //! The HTTP GET of probes and lifecycle hooks. It follows redirects, but never to another host.
 
-use std::sync::Arc;
+use std::borrow::Cow;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use http::{StatusCode, header};
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::{BodyExt, Empty};
 use tokio::io::{AsyncRead, AsyncWrite};
 use url::{Position, Url};
 
@@ -12,6 +13,22 @@ use super::action::{MAX_OUTPUT_BYTES, connect};
 
 /// Requests of one probe, the first included.
 const MAX_REQUESTS: usize = 10;
+
+/// How the error ends if a server answers a TLS handshake in plain text.
+pub const PLAIN_RESPONSE: &str = "http: server gave HTTP response to HTTPS client";
+
+static TLS_CONFIG: LazyLock<Result<Arc<rustls::ClientConfig>, String>> =
+    LazyLock::new(|| tricorn_pki::unverified_client_config().map(Arc::new).map_err(|error| error.to_string()));
+
+/// What counts of a response.
+#[derive(Debug)]
+pub struct Response {
+    /// Its status.
+    pub status: StatusCode,
+    /// The start of its body.
+    pub body: Vec<u8>,
+    location: Option<String>,
+}
 
 /// A request with everything resolved.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,17 +42,26 @@ pub struct HttpGet {
 }
 
 impl HttpGet {
-    /// The status of the last response. That is a redirect only if it was not followed.
-    pub async fn send(&self) -> Result<StatusCode, String> {
-        let mut request = self.clone();
+    /// The same request in plain HTTP, without credentials.
+    pub fn without_tls(&self) -> Self {
+        let mut plain = self.clone();
+        // Both fail only for URLs that are not HTTP.
+        let _ = plain.url.set_scheme("http").and_then(|()| plain.url.set_port(self.url.port_or_known_default()));
+        plain.headers.retain(|(name, _)| !name.eq_ignore_ascii_case("authorization"));
+        plain
+    }
+
+    /// The last response. That is a redirect only if it was not followed.
+    pub async fn send(&self) -> Result<Response, String> {
+        let mut request = Cow::Borrowed(self);
         for _ in 0..MAX_REQUESTS {
-            let response = request.send_once().await.map_err(|error| format!("Get \"{}\": {error}", request.url))?;
-            let location = response.headers.get(header::LOCATION).filter(|_| matches!(response.status.as_u16(), 301..=303 | 307 | 308));
-            let Some(location) = location.map(|value| String::from_utf8_lossy(value.as_bytes())) else { return Ok(response.status) };
+            let mut response = request.send_once().await.map_err(|error| format!("Get \"{}\": {error}", request.url))?;
+            let Some(location) = response.location.take() else { return Ok(response) };
+            let request = request.to_mut();
             let invalid = |error| format!("Get \"{}\": failed to parse Location header {location:?}: {error}", request.url);
             request.url = request.url.join(&location).map_err(invalid)?;
             if request.url.host() != self.url.host() {
-                return Ok(response.status);
+                return Ok(response);
             }
             // The pod's own Host header survives only a relative redirect.
             if Url::parse(&location).is_ok() {
@@ -45,7 +71,7 @@ impl HttpGet {
         Err(format!("Get \"{}\": stopped after {MAX_REQUESTS} redirects", self.url))
     }
 
-    async fn send_once(&self) -> Result<http::response::Parts, Box<dyn std::error::Error + Send + Sync>> {
+    async fn send_once(&self) -> Result<Response, Box<dyn std::error::Error + Send + Sync>> {
         let (Some(host), Some(port), "http" | "https") = (self.url.host_str(), self.url.port_or_known_default(), self.url.scheme()) else {
             return Err(format!("unsupported protocol scheme {:?}", self.url.scheme()).into());
         };
@@ -54,11 +80,16 @@ impl HttpGet {
             return self.exchange(stream).await;
         }
         let name = rustls::pki_types::ServerName::try_from(host.trim_matches(['[', ']']).to_owned())?;
-        let connector = tokio_rustls::TlsConnector::from(Arc::new(tricorn_pki::unverified_client_config()?));
-        self.exchange(connector.connect(name, stream).await?).await
+        let stream = tokio_rustls::TlsConnector::from(TLS_CONFIG.clone()?).connect(name, stream).await.map_err(|error| {
+            match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+                Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => PLAIN_RESPONSE.to_owned(),
+                _ => error.to_string(),
+            }
+        })?;
+        self.exchange(stream).await
     }
 
-    async fn exchange<S>(&self, stream: S) -> Result<http::response::Parts, Box<dyn std::error::Error + Send + Sync>>
+    async fn exchange<S>(&self, stream: S) -> Result<Response, Box<dyn std::error::Error + Send + Sync>>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -76,10 +107,17 @@ impl HttpGet {
             }
         }
         let (response, _connection) = tricorn_net::send_request(stream, request.body(Empty::<Bytes>::new())?).await?;
-        let (response, body) = response.into_parts();
-        // The body is read so that the server sees no broken pipe. Only the status counts.
-        let _ = Limited::new(body, MAX_OUTPUT_BYTES).collect().await;
-        Ok(response)
+        let (head, mut frames) = response.into_parts();
+        // The body is always read, so that the server sees no broken pipe.
+        let mut body = Vec::new();
+        while body.len() < MAX_OUTPUT_BYTES
+            && let Some(Ok(frame)) = frames.frame().await
+        {
+            let data = frame.into_data().unwrap_or_default();
+            body.extend_from_slice(&data[..data.len().min(MAX_OUTPUT_BYTES - body.len())]);
+        }
+        let location = head.headers.get(header::LOCATION).filter(|_| matches!(head.status.as_u16(), 301..=303 | 307 | 308));
+        Ok(Response { status: head.status, body, location: location.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()) })
     }
 }
 
@@ -111,7 +149,7 @@ mod tests {
                     let target = &head.split(' ').nth(1).unwrap()[1..];
                     let (status, location) =
                         target.split_once('?').map_or((target, String::new()), |(status, to)| (status, format!("location: {to}\r\n")));
-                    let response = format!("HTTP/1.1 {status} X\r\n{location}content-length: 0\r\n\r\n");
+                    let response = format!("HTTP/1.1 {status} X\r\n{location}content-length: 4\r\n\r\nbody");
                     recorded.lock().push(head);
                     stream.write_all(response.as_bytes()).await.unwrap();
                 }
@@ -122,7 +160,7 @@ mod tests {
         async fn get(&self, path: &str, headers: &[(&str, &str)]) -> Result<u16, String> {
             let url = format!("http://127.0.0.1:{}{path}", self.port).parse().unwrap();
             let headers = headers.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
-            HttpGet { url, headers, user_agent: "test" }.send().await.map(|status| status.as_u16())
+            HttpGet { url, headers, user_agent: "test" }.send().await.map(|response| response.status.as_u16())
         }
     }
 
@@ -145,6 +183,21 @@ mod tests {
             assert_eq!(server.get(&format!("/302?{scheme}//localhost:{}/404", server.port), &[]).await, Ok(302));
         }
         assert_eq!(server.requests.lock().len(), 2);
+    }
+
+    #[tokio::test]
+    async fn a_plain_answer_to_a_tls_handshake_is_recognized() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("https://{}/", listener.local_addr().unwrap()).parse().unwrap();
+        let get = HttpGet { url, headers: vec![("Authorization".into(), "secret".into())], user_agent: "test" };
+        let (sent, _stream) = tokio::join!(get.send(), async {
+            let mut stream = listener.accept().await.unwrap().0;
+            stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.unwrap();
+            stream
+        });
+        assert!(sent.unwrap_err().ends_with(PLAIN_RESPONSE));
+        let plain = get.without_tls();
+        assert_eq!((plain.url.scheme(), plain.url.port(), plain.headers.len()), ("http", get.url.port(), 0));
     }
 
     #[tokio::test]

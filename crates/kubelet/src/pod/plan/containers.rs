@@ -1,16 +1,19 @@
 //! Plans the starts, restarts and kills of containers in a ready sandbox.
 
+use k8s_openapi::jiff::SignedDuration;
+
 use super::{Action, Planner, grace_period};
 use crate::pod::backoff::go_duration;
 use crate::pod::observed::{ContainerInstance, State, SyncState, Waiting};
 use crate::pod::spec::{self, PodContainer, Role};
 
+/// The pause before a container starts over with all others. They have no back-off, and must not restart in a tight loop.
+const START_OVER_DELAY: SignedDuration = SignedDuration::from_secs(1);
+
 impl<'a> Planner<'a> {
     /// Runs the init containers in order in the ready `sandbox`, and then all other containers.
     pub(super) fn run_containers(&mut self, sandbox: &str) {
-        let observed = self.input.observed;
-        let initialized =
-            self.with_role(Role::Main).any(|pod_container| observed.latest_in(&pod_container.container.name, sandbox).is_some());
+        let initialized = self.with_role(Role::Main).any(|pod_container| self.current_in(pod_container, sandbox).is_some());
         let (mut blocked, mut is_in_post_start) = (false, false);
         for pod_container in self.input.pod_containers {
             match pod_container.role {
@@ -20,8 +23,10 @@ impl<'a> Planner<'a> {
                     blocked = !initialized && !self.has_started(pod_container, sandbox);
                 }
                 // Service meshes rely on this: the proxy's postStart hook returns once it serves, and only then the application starts.
-                Role::Main if is_in_post_start && observed.latest_in(&pod_container.container.name, sandbox).is_none() => {}
-                Role::Main | Role::Ephemeral if !blocked => {
+                Role::Main if is_in_post_start && self.current_in(pod_container, sandbox).is_none() => {}
+                // It may be there to debug an init container.
+                Role::Ephemeral => self.keep_running(pod_container, sandbox),
+                Role::Main if !blocked => {
                     self.keep_running(pod_container, sandbox);
                     is_in_post_start |= self.is_in_post_start(pod_container);
                 }
@@ -40,14 +45,13 @@ impl<'a> Planner<'a> {
     }
 
     fn has_started(&self, pod_container: &PodContainer, sandbox: &str) -> bool {
-        let Some(instance) = self.input.observed.latest_in(&pod_container.container.name, sandbox) else { return false };
+        let Some(instance) = self.current_in(pod_container, sandbox) else { return false };
         is_started(self.input.sync_state, pod_container, instance)
     }
 
     /// Runs one init container. Returns whether it has completed.
     fn run_init_container(&mut self, pod_container: &'a PodContainer, sandbox: &str) -> bool {
-        let name = &pod_container.container.name;
-        match self.input.observed.latest_in(name, sandbox) {
+        match self.current_in(pod_container, sandbox) {
             None => self.start(pod_container),
             Some(instance) => match self.exit_code_or_killed(instance) {
                 Some(0) => return true,
@@ -64,7 +68,7 @@ impl<'a> Planner<'a> {
         if self.final_exit_code(pod_container).is_some() {
             return;
         }
-        let Some(instance) = self.input.observed.latest_in(&pod_container.container.name, sandbox) else {
+        let Some(instance) = self.current_in(pod_container, sandbox) else {
             return self.start(pod_container);
         };
         match &instance.state {
@@ -79,26 +83,28 @@ impl<'a> Planner<'a> {
         self.plan.actions.push(Action::RemoveContainer { id: instance.id.clone() });
     }
 
-    /// Kills a running container if its spec has changed, or its postStart hook, startup probe or liveness probe has failed.
+    /// Kills a running container if a change of its spec needs that, or its postStart hook, startup probe or liveness probe has failed.
     fn kill_if_unhealthy(&mut self, pod_container: &PodContainer, instance: &ContainerInstance) {
-        let name = &pod_container.container.name;
-        let probes = self.input.sync_state.probes.get(&instance.id).copied().unwrap_or_default();
-        let (message, probe) = if pod_container.role != Role::Ephemeral && instance.hash != spec::container_hash(&pod_container.container) {
-            (format!("Container {name} definition changed, will be restarted"), None)
-        } else if !has_passed_post_start(self.input.sync_state, pod_container, instance)
-            && !self.input.sync_state.post_start_running.contains(&instance.id)
-        {
-            ("FailedPostStartHook".to_owned(), None)
+        let (container, sync_state) = (&pod_container.container, self.input.sync_state);
+        let name = &container.name;
+        let probes = sync_state.probes.get(&instance.id).copied().unwrap_or_default();
+        let restart = self.restarts_on_failure(pod_container);
+        let failed = |probe: &str| format!("Container {name} failed {probe} probe{}", if restart { ", will be restarted" } else { "" });
+        let (message, probe, restart) = if pod_container.role != Role::Ephemeral && instance.hash != spec::container_hash(container) {
+            (format!("Container {name} definition changed, will be restarted"), None, true)
+        } else if !has_passed_post_start(sync_state, pod_container, instance) && !sync_state.post_start_running.contains(&instance.id) {
+            ("FailedPostStartHook".to_owned(), None, restart)
         } else if probes.startup == Some(false) {
-            (format!("Container {name} failed startup probe, will be restarted"), pod_container.container.startup_probe.as_ref())
+            (failed("startup"), container.startup_probe.as_ref(), restart)
         } else if probes.liveness == Some(false) {
-            (format!("Container {name} failed liveness probe, will be restarted"), pod_container.container.liveness_probe.as_ref())
+            (failed("liveness"), container.liveness_probe.as_ref(), restart)
+        } else if sync_state.resize.needs_restart(self.input.pod, pod_container) {
+            (format!("Container {name} resize requires restart"), None, true)
         } else {
             return;
         };
         let grace = probe.and_then(|probe| probe.termination_grace_period_seconds).unwrap_or(self.spec_grace_seconds());
-        let action = self.kill_action(instance, grace_period(grace), message);
-        self.plan.actions.push(action);
+        self.kill(instance, grace_period(grace), message, restart);
     }
 
     /// Starts a container unless a back-off says to wait.
@@ -110,16 +116,18 @@ impl<'a> Planner<'a> {
         // A container in an unknown state may still be running, on the same volumes.
         if let Some(lost) = last.filter(|instance| instance.state == State::Unknown) {
             let message = format!("Container {name} is in an unknown state, will be restarted");
-            return self.plan.actions.push(self.kill_action(lost, grace_period(0), message));
+            return self.kill(lost, grace_period(0), message, true);
         }
         if let Some(instance) = last
-            && let Some(backoff) = self.input.sync_state.restart_backoff.get(name)
+            && let State::Exited { finished, .. } = instance.state
         {
-            let finished = match &instance.state {
-                State::Exited { finished, .. } => *finished,
-                _ => instance.created,
-            };
-            if let Some(until) = backoff.until(finished, now) {
+            if self.is_superseded(instance) {
+                if (SignedDuration::ZERO..START_OVER_DELAY).contains(&now.duration_since(finished)) {
+                    return self.wake_at(finished.checked_add(START_OVER_DELAY).unwrap_or(now));
+                }
+            } else if let Some(backoff) = self.input.sync_state.restart_backoff.get(name)
+                && let Some(until) = backoff.until(finished, now)
+            {
                 let message = format!(
                     "back-off {} restarting failed container={name} pod={}",
                     go_duration(backoff.delay()),

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::SignedDuration;
 
-use super::{Action, Input, Planner, grace_period};
-use crate::pod::observed::{Observed, Sandbox, SyncState, Waiting};
-use crate::pod::spec::{self, RestartPolicy};
+use super::{Action, Planner, grace_period};
+use crate::pod::observed::{Observed, Sandbox, SyncState};
+use crate::pod::spec::{self, Role};
 
 /// A sandbox must be this old before it is replaced for its address.
 const MIN_AGE_FOR_RELOCATION: SignedDuration = SignedDuration::from_secs(2);
@@ -17,15 +17,11 @@ impl Planner<'_> {
     pub(super) fn new_sandbox(&mut self, grace: i64) {
         let observed = self.input.observed;
         let grace = grace_period(grace);
-        let running = observed.containers.iter().filter(|container| container.running());
-        let alive: Vec<Action> = running
-            .map(|instance| self.kill_action(instance, grace, "Pod sandbox changed, it will be killed and re-created.".into()))
-            .collect();
-        if !alive.is_empty() {
-            self.plan.actions = alive;
-            return;
+        for instance in observed.containers.iter().filter(|container| container.running()) {
+            let restart = self.spec_of(instance).is_some_and(|pod_container| self.restarts_on_failure(pod_container));
+            self.kill(instance, grace, "Pod sandbox changed, it will be killed and re-created.".into(), restart);
         }
-        if self.stop_sandboxes() {
+        if !self.plan.actions.is_empty() || self.stop_sandboxes() {
             return;
         }
         if let Some(failure) = &self.input.sync_state.sandbox_failure
@@ -35,22 +31,25 @@ impl Planner<'_> {
             return self.wake_at(at);
         }
         let attempt = observed.sandbox().map_or(0, |sandbox| sandbox.attempt + 1);
-        if attempt > 0 && spec::restart_policy(self.input.pod) == RestartPolicy::Never && !observed.containers.is_empty() {
-            // The pod cannot restart. It ends without a reason of its own, so its containers' exit codes decide its phase.
-            self.plan.termination = Some(Waiting { reason: String::new(), message: String::new() });
-            return;
+        if attempt > 0 && self.is_bound_to_its_sandbox() {
+            return self.complete();
         }
         self.plan.actions = vec![Action::CreateSandbox { attempt }];
     }
 
+    /// Whether the pod has started, and none of its regular containers may run twice.
+    fn is_bound_to_its_sandbox(&self) -> bool {
+        let has_rules = self.input.pod_containers.iter().any(|one| one.container.restart_policy_rules.iter().flatten().next().is_some());
+        let may_restart = has_rules || self.with_role(Role::Main).any(|pod_container| self.restarts_on_failure(pod_container));
+        !may_restart && !self.input.observed.containers.is_empty()
+    }
+
     /// Replaces a healthy sandbox whose address is outside the pod CIDR. Its containers get their full grace period.
     pub(super) fn relocate(&mut self, sandbox: &Sandbox) {
-        let Input { pod, observed, now, .. } = self.input;
+        let now = self.input.now;
         // Fail the pod, or it would count as succeeded if its containers exit with 0 on SIGTERM.
-        if spec::restart_policy(pod) == RestartPolicy::Never && !observed.containers.is_empty() {
-            let message = "Pod's address is no longer in the pod range of its node".into();
-            self.plan.termination = Some(Waiting { reason: "PodCIDRChanged".into(), message });
-            return self.terminate(self.spec_grace_seconds(), false);
+        if self.is_bound_to_its_sandbox() {
+            return self.fail("PodCIDRChanged", "Pod's address is no longer in the pod range of its node");
         }
         // The runtime may not have loaded the new CNI configuration yet.
         if now.duration_since(sandbox.created).abs() < MIN_AGE_FOR_RELOCATION {

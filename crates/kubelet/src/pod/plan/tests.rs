@@ -1,5 +1,6 @@
 //! Tests of the pod state machine.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 
 use super::*;
@@ -69,7 +70,7 @@ fn a_sandbox_outside_the_pod_cidr_is_replaced() {
         let (pod_containers, observed, now) = (&spec::all_containers(&pod), &running(&pod, &["one"]), Timestamp::from_second(age).unwrap());
         let planned = plan(Input { pod: &pod, pod_containers, observed, sync_state, now });
         assert_eq!(planned.actions.first().map(ToString::to_string).as_deref(), action, "{pod_cidr:?} {policy} {age}");
-        assert_eq!(planned.termination.is_some_and(|termination| !termination.reason.is_empty()), is_failed);
+        assert_eq!(planned.termination.is_some(), is_failed);
     }
 }
 
@@ -140,17 +141,19 @@ fn a_container_whose_post_start_hook_failed_is_killed() {
 
 #[test]
 fn sidecars_stop_last_in_reverse_order_within_the_remaining_grace_period() {
-    let sidecars = ["proxy", "logs"].map(|name| json!({"name": name, "restartPolicy": "Always"}));
+    let mut sidecars = ["proxy", "logs"].map(|name| json!({"name": name, "restartPolicy": "Always"}));
+    sidecars[0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 1}}});
     let pod = json!({"metadata": {"deletionTimestamp": "1970-01-01T00:00:00Z", "deletionGracePeriodSeconds": 30},
         "spec": {"initContainers": sidecars, "containers": [{"name": "main"}]}});
     let pod: Pod = serde_json::from_value(pod).unwrap();
     for (alive, spent, expected) in [
-        (&["proxy", "logs", "main"][..], 0, "kill main within 30s"),
-        (&["proxy", "logs"], 20, "kill logs within 10s"),
-        (&["proxy"], 30, "kill proxy within 2s"),
+        (&["proxy", "logs", "main"][..], 0, &["kill main within 30s", "run preStop of proxy"][..]),
+        (&["proxy", "logs"], 20, &["kill logs within 10s", "run preStop of proxy"]),
+        (&["proxy"], 20, &["kill proxy within 10s"]),
+        (&["proxy", "logs", "main"], 30, &["kill main within 30s", "kill proxy within 2s", "kill logs within 2s"]),
     ] {
         let sync_state = SyncState { terminating_since: Timestamp::from_second(-spent).ok(), ..SyncState::default() };
-        assert_eq!(actions(&pod, &running(&pod, alive), &sync_state), [expected]);
+        assert_eq!(actions(&pod, &running(&pod, alive), &sync_state), expected);
     }
 }
 
@@ -158,16 +161,11 @@ fn sidecars_stop_last_in_reverse_order_within_the_remaining_grace_period() {
 #[test]
 fn the_active_deadline_does_not_apply_to_a_completed_pod() {
     let spec = json!({"activeDeadlineSeconds": 5, "restartPolicy": "Never", "containers": [{"name": "one"}]});
-    let pod: Pod = serde_json::from_value(json!({"spec": spec, "status": {"startTime": "1970-01-01T00:00:00Z"}})).unwrap();
+    let pod: Pod = serde_json::from_value(json!({"spec": spec})).unwrap();
+    let sync_state = &SyncState { start_time: Some(Time(Timestamp::UNIX_EPOCH)), ..SyncState::default() };
     let after = |seconds, names: &[&str]| {
         let (now, observed) = (Timestamp::from_second(seconds).unwrap(), running(&pod, names));
-        let planned = plan(Input {
-            pod: &pod,
-            pod_containers: &spec::all_containers(&pod),
-            observed: &observed,
-            sync_state: &SyncState::default(),
-            now,
-        });
+        let planned = plan(Input { pod: &pod, pod_containers: &spec::all_containers(&pod), observed: &observed, sync_state, now });
         (planned.wake.map(Timestamp::as_second), planned.termination.is_some())
     };
     assert_eq!([after(4, &["one"]), after(6, &["one"]), after(6, &[])], [(Some(5), false), (None, true), (None, false)]);
@@ -234,4 +232,36 @@ fn a_pod_missing_from_a_list_gets_its_grace_period() {
         actions(&pod, &running(&pod, &["one"]), &SyncState { removed_from_api: true, ..SyncState::default() }),
         ["kill one within 5m0s"]
     );
+}
+
+#[test]
+fn a_sidecar_that_is_stopped_at_the_end_does_not_restart_all_containers() {
+    let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [0]}}]);
+    let sidecar = json!({"name": "proxy", "restartPolicy": "Always", "restartPolicyRules": rules});
+    let pod = json!({"spec": {"restartPolicy": "Never", "initContainers": [sidecar], "containers": [{"name": "main"}]}});
+    let pod: Pod = serde_json::from_value(pod).unwrap();
+    assert_eq!(actions(&pod, &running(&pod, &["main"]), &SyncState::default()), ["kill main within 2s"]);
+    assert_eq!(actions(&pod, &running(&pod, &[]), &SyncState::default()), ["start over"]);
+    assert_eq!(actions(&pod, &running(&pod, &[]), &SyncState { completed: true, ..SyncState::default() }), ["stop sandbox"]);
+}
+
+#[test]
+fn an_ephemeral_container_does_not_wait_for_init_containers() {
+    let spec = json!({"initContainers": [{"name": "init"}], "containers": [{"name": "main"}], "ephemeralContainers": [{"name": "debug"}]});
+    let pod: Pod = serde_json::from_value(json!({"spec": spec})).unwrap();
+    let mut observed = running(&pod, &["init"]);
+    observed.containers.truncate(1);
+    assert_eq!(actions(&pod, &observed, &SyncState::default()), ["start debug (0)"]);
+}
+
+#[test]
+fn an_eviction_only_shortens_the_grace_period() {
+    let pod: Pod = serde_json::from_value(json!({"spec": {"containers": [{"name": "one"}]}})).unwrap();
+    for (longest, expected) in [(None, "kill one within 30s"), (Some(60), "kill one within 30s"), (Some(0), "kill one within 0s")] {
+        let termination = Termination { max_grace_period: longest.map(Duration::from_secs), ..Termination::new("Evicted", "") };
+        assert_eq!(
+            actions(&pod, &running(&pod, &["one"]), &SyncState { termination: Some(termination), ..SyncState::default() }),
+            [expected]
+        );
+    }
 }

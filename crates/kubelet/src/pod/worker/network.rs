@@ -9,61 +9,91 @@ use tricorn_client::EventKind::Warning;
 use tricorn_proto::cri;
 
 use super::Worker;
+use super::task::Task;
+use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::pod::spec;
 
-/// The worker handles no probe result and no deletion while it waits.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the node's network was last told about the pod.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Default)]
 pub(super) enum Attachment {
-    /// Nothing. It may know the pod by the addresses in its status.
+    /// Nothing, or an attempt failed. It may know the pod by the addresses in its status.
     #[default]
     Unknown,
     /// The pod has no running sandbox.
     Detached,
+    /// It is being told about the sandbox with this ID.
+    Attaching(String, Task<Result<()>>),
     /// The rules of the sandbox with this ID are in force.
     Attached(String),
 }
 
 impl Worker {
-    /// Tells the network about a new or stopped sandbox. After an error, no container may start.
-    pub(super) async fn sync_network(&mut self, pod: &Pod) -> Result<()> {
+    /// Tells the network about a new or stopped sandbox.
+    pub(super) async fn sync_network(&mut self) -> Result<()> {
         let addresses: Vec<IpAddr> = self.observed.addresses().iter().filter_map(|address| address.parse().ok()).collect();
-        let sandbox = self.observed.sandbox().filter(|_| !addresses.is_empty() && !spec::host_network(pod));
+        let sandbox = self.observed.sandbox().filter(|_| !addresses.is_empty() && !spec::host_network(&self.pod));
         let Some(id) = sandbox.map(|sandbox| sandbox.id.clone()) else {
-            self.detach(pod);
+            self.detach().await;
             return Ok(());
         };
         // The labels of an orphaned pod are unknown, and with them its policies. It starts no container.
-        if pod.spec.is_none() || matches!(&self.attachment, Attachment::Attached(attached) if *attached == id) {
+        if self.pod.spec.is_none() || matches!(&self.attachment, Attachment::Attached(attached) if *attached == id) {
             return Ok(());
         }
-        let netns = self.network_namespace(&id).await?;
-        // Until it is attached, the network may know the pod although the call below fails.
-        self.attachment = Attachment::Unknown;
-        let attached = tokio::time::timeout(ATTACH_TIMEOUT, self.context.network.attach(pod, &addresses, netns.as_deref())).await;
-        if let Err(cause) = attached.unwrap_or_else(|_| Err(format!("timed out after {} s", ATTACH_TIMEOUT.as_secs()))) {
-            let message = format!("failed to put the pod's NetworkPolicies in force: {cause}");
-            self.context.recorder.event_about(spec::reference(pod, None), Warning, "NetworkNotReady", message.clone());
-            return Err(Error::Invalid(message));
+        let mut task = match std::mem::take(&mut self.attachment) {
+            Attachment::Attaching(attaching, task) if attaching == id => task,
+            _ => {
+                let (context, pod, id) = (self.context.clone(), self.pod.clone(), id.clone());
+                Task::spawn(&self.shared, async move { attach(&context, &pod, &id, &addresses).await })
+            }
+        };
+        let is_awaited = !self.is_network_ready();
+        let result = if is_awaited { task.result().await } else { task.try_result().await };
+        match result {
+            None => self.attachment = Attachment::Attaching(id, task),
+            Some(Ok(())) => self.attachment = Attachment::Attached(id),
+            Some(Err(error)) => {
+                if is_awaited {
+                    self.event(None, Warning, "NetworkNotReady", error.to_string());
+                }
+                return Err(error);
+            }
         }
-        self.attachment = Attachment::Attached(id);
         Ok(())
     }
 
-    pub(super) fn detach(&mut self, pod: &Pod) {
-        if std::mem::replace(&mut self.attachment, Attachment::Detached) != Attachment::Detached {
-            self.context.network.detach(spec::uid(pod));
-        }
+    /// Whether containers may start in the sandbox. If it has had one before, its rules are in force, since they outlive the agent.
+    pub(super) fn is_network_ready(&self) -> bool {
+        let Some(sandbox) = self.observed.sandbox() else { return false };
+        spec::host_network(&self.pod)
+            || matches!(&self.attachment, Attachment::Attached(attached) if *attached == sandbox.id)
+            || self.observed.containers.iter().any(|instance| instance.sandbox == sandbox.id)
     }
 
-    /// The network namespace of a sandbox, if the runtime reveals the sandbox's process.
-    async fn network_namespace(&self, id: &str) -> Result<Option<PathBuf>> {
-        let request = cri::PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), verbose: true };
-        let status = self.context.cri.pod_sandbox_status(id, request).await?;
-        let info = status.info.get("info").and_then(|text| serde_json::from_str::<serde_json::Value>(text).ok());
-        Ok(info.and_then(|info| info["pid"].as_u64()).filter(|pid| *pid > 0).map(|pid| format!("/proc/{pid}/ns/net").into()))
+    async fn detach(&mut self) {
+        match std::mem::replace(&mut self.attachment, Attachment::Detached) {
+            Attachment::Detached => return,
+            Attachment::Attaching(_, task) => task.cancel().await,
+            Attachment::Unknown | Attachment::Attached(_) => {}
+        }
+        self.context.network.detach(spec::uid(&self.pod));
     }
+}
+
+async fn attach(context: &Context, pod: &Pod, sandbox: &str, addresses: &[IpAddr]) -> Result<()> {
+    let netns = network_namespace(context, sandbox).await?;
+    let attached = tokio::time::timeout(ATTACH_TIMEOUT, context.network.attach(pod, addresses, netns.as_deref())).await;
+    let attached = attached.unwrap_or_else(|_| Err(format!("timed out after {} s", ATTACH_TIMEOUT.as_secs())));
+    attached.map_err(|cause| Error::Invalid(format!("failed to put the pod's NetworkPolicies in force: {cause}")))
+}
+
+/// The network namespace of a sandbox, if the runtime reveals the sandbox's process.
+async fn network_namespace(context: &Context, id: &str) -> Result<Option<PathBuf>> {
+    let request = cri::PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), verbose: true };
+    let status = context.cri.pod_sandbox_status(id, request).await?;
+    let info = status.info.get("info").and_then(|text| serde_json::from_str::<serde_json::Value>(text).ok());
+    Ok(info.and_then(|info| info["pid"].as_u64()).filter(|pid| *pid > 0).map(|pid| format!("/proc/{pid}/ns/net").into()))
 }

@@ -1,0 +1,69 @@
+//! Keeps a worker's state across a restart of the agent. The file is in memory, so it can be written while the disk is full, and ends with
+//! the containers at a reboot.
+
+use std::io;
+use std::path::PathBuf;
+
+use k8s_openapi::api::core::v1::Pod;
+
+use super::Worker;
+use super::handle::Stage;
+use crate::config::KubeletConfig;
+use crate::pod::observed::SyncState;
+use crate::pod::spec;
+
+pub(super) struct Checkpoint {
+    path: PathBuf,
+    /// What was last read or written. Empty if there is no file.
+    content: Vec<u8>,
+}
+
+impl Checkpoint {
+    pub(super) fn load(config: &KubeletConfig, pod: &Pod) -> (Self, SyncState) {
+        let path = config.checkpoints_dir().join("workers").join(format!("{}.json", spec::uid(pod).replace('/', "_")));
+        let content = std::fs::read(&path).unwrap_or_default();
+        let mut state: SyncState = serde_json::from_slice(&content).unwrap_or_else(|error| {
+            if !content.is_empty() {
+                tracing::warn!(path = %path.display(), %error, "ignoring a pod's unreadable checkpoint");
+            }
+            SyncState::default()
+        });
+        // Nothing replaces a static pod, so one that the kubelet has stopped gets another chance.
+        if crate::sources::is_static(pod) && (state.termination.is_some() || state.completed) {
+            state = SyncState::default();
+        }
+        (Self { path, content }, state)
+    }
+
+    fn save(&mut self, state: &SyncState) -> io::Result<()> {
+        let content = serde_json::to_vec(state)?;
+        if content == self.content {
+            return Ok(());
+        }
+        let (is_first, temporary) = (self.content.is_empty(), self.path.with_extension("new"));
+        // Set first, so that a failure is logged once for each change.
+        self.content = content;
+        if is_first && let Some(directory) = self.path.parent() {
+            std::fs::create_dir_all(directory)?;
+        }
+        std::fs::write(&temporary, &self.content)?;
+        std::fs::rename(&temporary, &self.path)
+    }
+
+    pub(super) fn remove(&self) {
+        // A file that stays is harmless, and gone after a reboot.
+        let _ = std::fs::remove_file(&self.path);
+    }
+}
+
+impl Worker {
+    /// Saves the state if it has changed. A pod that was never admitted has nothing on the node, and gets no file.
+    pub(super) fn save_checkpoint(&mut self) {
+        if self.checkpoint.content.is_empty() && self.shared.stage() != Stage::Admitted && self.observed.sandboxes.is_empty() {
+            return;
+        }
+        if let Err(error) = self.checkpoint.save(&self.sync_state) {
+            tracing::warn!(path = %self.checkpoint.path.display(), %error, "failed to write a pod's checkpoint");
+        }
+    }
+}
