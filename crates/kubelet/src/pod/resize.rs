@@ -2,18 +2,17 @@
 //!
 //! What is in force is recorded here and not read from the runtime, which may not report it, and rounds it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tricorn_client::pod_resources::{Resources, pod_requests};
 
 use super::observed::{Observed, Waiting};
-use super::resources::{milli, whole};
+use super::resources::{is_extended, milli, pod_level, pod_limit, whole};
 use super::spec::{self, PodContainer, Role};
-
-type List = BTreeMap<String, Quantity>;
 
 /// A request and a limit. Zero stands for none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,7 +114,7 @@ impl ResizeState {
 
     /// Takes note of the allocated resources, and returns whether they differ from those in force.
     pub fn track(&mut self, pod: &Pod, pod_containers: &[PodContainer], observed: &Observed) -> bool {
-        let totals = pod_totals(pod, pod_containers);
+        let totals = pod_totals(pod);
         let mut differs = *self.pod.get_or_insert_with(|| totals.clone()) != totals;
         for PodContainer { container, .. } in pod_containers.iter().filter(|pod_container| pod_container.role != Role::Ephemeral) {
             let is_outdated = self.outdated(pod, container).is_some();
@@ -165,41 +164,27 @@ impl ResizeState {
     }
 }
 
-fn pod_level(pod: &Pod) -> Option<&ResourceRequirements> {
-    pod.spec.as_ref()?.resources.as_ref()
-}
-
 /// The requests and limits of the pod as a whole, with its overhead. It has a limit only if it sets one, or all of its containers do.
-pub fn pod_totals(pod: &Pod, pod_containers: &[PodContainer]) -> ResourceRequirements {
-    let requests = total(pod, pod_containers, |resources| resources.requests.as_ref(), false);
-    ResourceRequirements { requests, limits: total(pod, pod_containers, |resources| resources.limits.as_ref(), true), claims: None }
+pub fn pod_totals(pod: &Pod) -> ResourceRequirements {
+    let overhead = Resources::of(pod.spec.as_ref().and_then(|spec| spec.overhead.as_ref()));
+    let limit = |name: &str, overhead: i64| pod_limit(pod, name).map_or(0, |limit| limit.saturating_add(overhead));
+    let limits =
+        Resources { milli_cpu: limit("cpu", overhead.milli_cpu), memory: limit("memory", overhead.memory), ..Resources::default() };
+    ResourceRequirements { requests: quantities(pod_requests(pod)), limits: quantities(limits), claims: None }
 }
 
-fn total(pod: &Pod, pod_containers: &[PodContainer], list: fn(&ResourceRequirements) -> Option<&List>, is_limit: bool) -> Option<List> {
-    use tricorn_meta::Quantity as Amount;
-    let get = |list: Option<&List>, name: &str| list?.get(name)?.0.parse::<Amount>().ok();
-    let counted = || pod_containers.iter().filter(|pod_container| pod_container.role != Role::Ephemeral);
-    let of_containers = |name: &str| {
-        let (mut lasting, mut largest_init) = (Amount::ZERO, Amount::ZERO);
-        for PodContainer { container, role } in counted() {
-            let own = get(container.resources.as_ref().and_then(list), name).or((!is_limit).then_some(Amount::ZERO))?;
-            // An init container runs together with the sidecars that are listed before it.
-            if *role == Role::Init {
-                largest_init = largest_init.max(own + lasting);
-            } else {
-                lasting += own;
-            }
-        }
-        Some(lasting.max(largest_init))
-    };
-    let (own, overhead) = (pod_level(pod).and_then(list), pod.spec.as_ref().and_then(|spec| spec.overhead.as_ref()));
-    let lists = counted().filter_map(|one| one.container.resources.as_ref().and_then(list)).chain(own).chain(overhead);
-    let names: BTreeSet<&String> = lists.flat_map(List::keys).collect();
-    let totals = names.into_iter().filter_map(|name| {
-        let amount = get(own, name).or_else(|| of_containers(name))? + get(overhead, name).unwrap_or(Amount::ZERO);
-        Some((name.clone(), Quantity(amount.to_string())))
+fn quantities(resources: Resources) -> Option<BTreeMap<String, Quantity>> {
+    let Resources { milli_cpu, memory, ephemeral, others } = resources;
+    let common = [("cpu", milli_cpu), ("memory", memory), ("ephemeral-storage", ephemeral)].map(|(name, amount)| (name.to_owned(), amount));
+    let list = common.into_iter().chain(others).filter(|(_, amount)| *amount > 0).map(|(name, amount)| {
+        let quantity = match name.as_str() {
+            "cpu" => tricorn_meta::Quantity::from_milli(amount),
+            name if is_extended(name) => tricorn_meta::Quantity::from_integer(amount),
+            _ => tricorn_meta::Quantity::from_bytes(amount),
+        };
+        (name, Quantity(quantity.to_string()))
     });
-    Some(totals.collect::<List>()).filter(|totals| !totals.is_empty())
+    Some(list.collect::<BTreeMap<_, _>>()).filter(|list| !list.is_empty())
 }
 
 /// The message of an event about a resize, such as `Pod resize started: {"containers":…}`.
@@ -234,10 +219,10 @@ mod tests {
         let asks = |cpu: &str, policy: Option<&str>| json!({"restartPolicy": policy, "resources": {"requests": {"cpu": cpu}}});
         let main = json!({"resources": {"requests": {"cpu": "100m", "memory": "64Mi"}, "limits": {"memory": "64Mi"}}});
         let init = [asks("200m", Some("Always")), asks("1", None)];
-        let (pod, all) =
+        let (pod, _) =
             pod(json!({"initContainers": init, "containers": [main], "overhead": {"cpu": "50m"}, "resources": {"limits": {"cpu": "2"}}}));
         let expected = json!({"requests": {"cpu": "1250m", "memory": "64Mi"}, "limits": {"cpu": "2050m"}});
-        assert_eq!(serde_json::to_value(pod_totals(&pod, &all)).unwrap(), expected);
+        assert_eq!(serde_json::to_value(pod_totals(&pod)).unwrap(), expected);
     }
 
     #[test]
@@ -256,7 +241,7 @@ mod tests {
         assert!(state.track(&after, &all, &observed));
         let updates = state.updates(&after, &all, &observed);
         assert_eq!(updates.iter().map(|update| (update.id, update.lowered_memory_limit)).collect::<Vec<_>>(), [("inherits", Some(500))]);
-        assert_eq!(state.lowered_pod_memory_limit(&pod_totals(&after, &all)), Some(500));
+        assert_eq!(state.lowered_pod_memory_limit(&pod_totals(&after)), Some(500));
 
         // The agent stopped during the update, and the resize was taken back meanwhile.
         state.updating = Some("inherits".into());

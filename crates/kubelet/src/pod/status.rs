@@ -69,7 +69,7 @@ pub fn status(input: Input<'_>) -> PodStatus {
         None => terminal.map(|status| (status.reason.clone(), status.message.clone())).unwrap_or_default(),
     };
     let addresses = addresses(&input);
-    let allocated = resize::pod_totals(pod, input.pod_containers);
+    let allocated = resize::pod_totals(pod);
     let applied = sync_state.resize.pod.as_ref().unwrap_or(&allocated);
     let qos_class = pod.status.as_ref().and_then(|status| status.qos_class.clone());
     let mut status = PodStatus {

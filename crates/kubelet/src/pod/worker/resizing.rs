@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use tokio::time::Instant;
 use tricorn_client::EventKind::{Normal, Warning};
 use tricorn_proto::cri;
@@ -13,14 +13,11 @@ use super::{Next, Worker};
 use crate::error::{Error, Result};
 use crate::pod::plan::Plan;
 use crate::pod::resize::{self, Progress, Update};
+use crate::pod::resources::containers;
 use crate::pod::spec::PodContainer;
 
 /// How long a failed resize waits, mostly for the memory usage to fall.
 const RESIZE_RETRY_DELAY: Duration = Duration::from_secs(5);
-
-fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
-    pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers))
-}
 
 impl Worker {
     /// Takes a new version of the pod, with the resources that the node has for it. Returns whether the downward API's values have changed.
@@ -108,7 +105,7 @@ impl Worker {
         if pod_containers.iter().any(|pod_container| self.sync_state.resize.needs_restart(&pod, pod_container)) {
             return Ok(false);
         }
-        let (updates, totals) = (self.sync_state.resize.updates(&pod, pod_containers, &observed), resize::pod_totals(&pod, pod_containers));
+        let (updates, totals) = (self.sync_state.resize.updates(&pod, pod_containers, &observed), resize::pod_totals(&pod));
         self.check_memory_usage(&updates, self.sync_state.resize.lowered_pod_memory_limit(&totals)).await?;
         for Update { container, id, .. } in updates {
             self.sync_state.resize.updating = Some(container.name.clone());
