@@ -99,6 +99,15 @@ pub fn status(input: Input<'_>) -> PodStatus {
     status
 }
 
+/// The pod with the kubelet's `status`, and the conditions that others have set, such as its readiness gates.
+pub fn merged(pod: &Pod, status: &PodStatus) -> Pod {
+    let in_api = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let others = in_api.filter(|one| !conditions::is_owned(&one.type_) && conditions::find(status, &one.type_).is_none());
+    let mut merged = status.clone();
+    merged.conditions.get_or_insert_default().extend(others.cloned());
+    Pod { metadata: pod.metadata.clone(), spec: pod.spec.clone(), status: Some(merged) }
+}
+
 fn addresses(input: &Input<'_>) -> Vec<String> {
     if spec::host_network(input.pod) && input.observed.sandbox().is_some() {
         return input.node_ips.to_vec();

@@ -13,7 +13,7 @@ use super::status_writer::{Report, StatusWriter};
 use super::{Termination, Worker};
 use crate::context::Context;
 use crate::pod::observed::Observed;
-use crate::pod::spec;
+use crate::pod::{spec, status};
 
 /// How far a pod has come on this node. It only moves forward.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -160,9 +160,7 @@ impl WorkerHandle {
     /// The pod with its allocated resources and the status that the worker last computed, which may be newer than the API's.
     pub fn local_pod(&self) -> Arc<Pod> {
         let Some(snapshot) = self.shared.snapshot() else { return self.pod() };
-        let Snapshot { pod, status, local_pod, .. } = &*snapshot;
-        let merge = || Arc::new(Pod { metadata: pod.metadata.clone(), spec: pod.spec.clone(), status: Some(PodStatus::clone(status)) });
-        local_pod.get_or_init(merge).clone()
+        snapshot.local_pod.get_or_init(|| Arc::new(status::merged(&snapshot.pod, &snapshot.status))).clone()
     }
 
     /// The pod's sandboxes and containers at the last sync.

@@ -99,7 +99,7 @@ impl StatusWriter {
         }
         let Some(written) = self.written.as_ref().filter(|written| written.version == report.version) else { return Some(Instant::now()) };
         let version = resource_version(pod);
-        let is_handled = version == written.resource_version || self.repaired.is_some_and(|(_, cause)| cause == version);
+        let is_handled = self.repaired.is_some_and(|(_, cause)| cause == version);
         if version.is_none() || is_handled || fingerprint(pod.status.as_ref()) == written.fields {
             return None;
         }
