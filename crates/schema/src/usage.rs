@@ -73,7 +73,8 @@ pub fn usage(group: &str, plural: &str, object: &Value, now: Option<Timestamp>) 
         // A terminated pod only counts toward `count/pods`.
         ("", "pods") if !is_terminal(object) && !is_overdue(object, now) => {
             usage.insert(name, count_quantity(1));
-            add_compute_usage(&pod_total(object, "requests"), &pod_total(object, "limits"), &mut usage);
+            let [requests, limits] = ["requests", "limits"].map(|part| resource_list::pod_total_with_status(object, part));
+            add_compute_usage(&requests, &limits, &mut usage);
         }
         ("", "services") => add_service_usage(object, &mut usage),
         ("", "persistentvolumeclaims") => add_claim_usage(object, &mut usage),

@@ -48,7 +48,8 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     });
     let this = Controller {
         pods: watch_usage(&mut builder, &quotas, |old: &Pod, new| {
-            old.spec != new.spec || pods::is_terminal(old) != pods::is_terminal(new) || pods::is_deleting(old) != pods::is_deleting(new)
+            let has_ended = pods::is_terminal(old) != pods::is_terminal(new) || pods::is_deleting(old) != pods::is_deleting(new);
+            old.spec != new.spec || has_ended || has_resize_progressed(old, new)
         }),
         services: watch_usage(&mut builder, &quotas, |old: &Service, new| old.spec != new.spec),
         claims: watch_usage(&mut builder, &quotas, |old: &PersistentVolumeClaim, new| old.spec != new.spec || old.status != new.status),
@@ -71,6 +72,15 @@ fn watch_usage<K: Kind>(builder: &mut Builder, quotas: &Informer<ResourceQuota>,
         }
     });
     informer
+}
+
+/// Whether the resources that the kubelet reports for the containers have changed, or its verdict on a resize.
+fn has_resize_progressed(old: &Pod, new: &Pod) -> bool {
+    let [old_amounts, new_amounts] = [old, new].map(|pod| {
+        let lists = pod.status.iter().flat_map(|status| [&status.container_statuses, &status.init_container_statuses]);
+        lists.flatten().flatten().map(|status| (&status.resources, &status.allocated_resources))
+    });
+    old_amounts.ne(new_amounts) || pods::condition(old, "PodResizePending") != pods::condition(new, "PodResizePending")
 }
 
 fn enqueue(queue: &Queue<Key>, quotas: &[Arc<ResourceQuota>]) {

@@ -52,6 +52,26 @@ fn pod_usage_includes_requests_and_limits() {
 }
 
 #[test]
+fn a_resized_pod_counts_with_what_it_holds_or_may_get() {
+    // The desired, allocated and actual CPU, and the generation that was found infeasible.
+    for (desired, allocated, actual, infeasible, requests, limits) in [
+        ("1", "2", "2", 1, "2", "2"),
+        ("1", "3", "2", 1, "3", "2"),
+        ("1", "1", "1", 1, "1", "1"),
+        ("9", "2", "2", 1, "9", "9"),
+        ("9", "2", "2", 2, "2", "2"),
+    ] {
+        let resources = |cpu| json!({"requests": {"cpu": cpu}, "limits": {"cpu": cpu}});
+        let pod = json!({"metadata": {"generation": 2}, "spec": {"containers": [{"name": "a", "resources": resources(desired)}]}, "status": {
+            "conditions": [{"type": "PodResizePending", "reason": "Infeasible", "observedGeneration": infeasible}],
+            "containerStatuses": [{"name": "a", "allocatedResources": {"cpu": allocated}, "resources": resources(actual)}],
+        }});
+        let used = to_json(&usage("", "pods", &pod, None));
+        assert_eq!((&used["requests.cpu"], &used["limits.cpu"]), (&json!(requests), &json!(limits)), "{pod}");
+    }
+}
+
+#[test]
 fn claim_and_service_usage() {
     let claim = json!({"spec": {"storageClassName": "gold", "resources": {"requests": {"storage": "1500m"}}}, "status": {"allocatedResources": {"storage": "1"}}});
     let expected = json!({
