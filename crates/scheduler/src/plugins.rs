@@ -5,9 +5,11 @@ mod default_preemption;
 mod image_locality;
 mod inter_pod_affinity;
 mod node_affinity;
+mod node_declared_features;
 mod node_ports;
 mod node_resources;
 mod node_unschedulable;
+mod node_volume_limits;
 mod pod_topology_spread;
 mod scheduling_gates;
 mod taint_toleration;
@@ -28,6 +30,7 @@ pub(crate) static PLUGINS: &[&dyn Plugin] = &[
     &node_ports::NodePorts,
     &node_resources::NodeResourcesFit,
     &volume_restrictions::VolumeRestrictions,
+    &node_volume_limits::NodeVolumeLimits,
     &volume_binding::VolumeBinding,
     &volume_zone::VolumeZone,
     &pod_topology_spread::PodTopologySpread,
@@ -36,4 +39,5 @@ pub(crate) static PLUGINS: &[&dyn Plugin] = &[
     &node_resources::NodeResourcesBalancedAllocation,
     &image_locality::ImageLocality,
     &default_binder::DefaultBinder,
+    &node_declared_features::NodeDeclaredFeatures,
 ];

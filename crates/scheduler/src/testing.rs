@@ -66,6 +66,10 @@ impl Driver {
             "PersistentVolumeClaim" => Update::Claim(Delta { deleted, ..delta(object) }),
             "PersistentVolume" => Update::Volume(Delta { deleted, ..delta(object) }),
             "StorageClass" => Update::StorageClass(Delta { deleted, ..delta(object) }),
+            "CSINode" => Update::CsiNode(Delta { deleted, ..delta(object) }),
+            "CSIDriver" => Update::CsiDriver(Delta { deleted, ..delta(object) }),
+            "CSIStorageCapacity" => Update::StorageCapacity(Delta { deleted, ..delta(object) }),
+            "VolumeAttachment" => Update::Attachment(Delta { deleted, ..delta(object) }),
             kind => panic!("unexpected kind {kind}"),
         };
         self.scheduler.apply(update, self.now);

@@ -1,10 +1,10 @@
-//! Claims, volumes and storage classes, and the bindings that the scheduler has decided but not yet seen through its watch.
+//! Claims, volumes, storage classes and CSI objects, and the bindings that the scheduler has decided but not yet seen through its watch.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
 use kube::ResourceExt;
 use tricorn_client::{Key, volumes};
 
@@ -14,10 +14,15 @@ use super::{Counts, Delta, Store};
 pub(crate) struct Storage {
     pub(crate) claims: Store<PersistentVolumeClaim>,
     pub(crate) classes: Store<StorageClass>,
+    pub(crate) csi_nodes: Store<CSINode>,
+    pub(crate) drivers: Store<CSIDriver>,
+    pub(crate) capacities: Store<CSIStorageCapacity>,
     pub(crate) assumed: AssumeCache,
     volumes: Store<PersistentVolume>,
     /// Volumes by the claim in their `claimRef`, then by name.
     by_claim: HashMap<Option<Key>, BTreeMap<String, Arc<PersistentVolume>>>,
+    /// The volume of each VolumeAttachment, by node and then by the attachment's name.
+    attachments: HashMap<String, HashMap<String, String>>,
 }
 
 /// The claim that a volume's `claimRef` names.
@@ -40,6 +45,23 @@ impl Storage {
         if !delta.deleted {
             self.by_claim.entry(claim_of(&delta.object)).or_default().insert(name, delta.object.clone());
         }
+    }
+
+    pub(crate) fn apply_attachment(&mut self, delta: &Delta<VolumeAttachment>) {
+        let (name, spec) = (delta.object.name_any(), &delta.object.spec);
+        let of_node = self.attachments.entry(spec.node_name.clone()).or_default();
+        match spec.source.persistent_volume_name.clone().filter(|_| !delta.deleted) {
+            Some(volume) => of_node.insert(name, volume),
+            None => of_node.remove(&name),
+        };
+        if of_node.is_empty() {
+            self.attachments.remove(&spec.node_name);
+        }
+    }
+
+    /// The volumes that have a VolumeAttachment for this node.
+    pub(crate) fn attached_to(&self, node: &str) -> impl Iterator<Item = &Arc<PersistentVolume>> + use<'_> {
+        self.attachments.get(node).into_iter().flat_map(HashMap::values).filter_map(|name| self.volume(name))
     }
 
     pub(crate) fn volume(&self, name: &str) -> Option<&Arc<PersistentVolume>> {

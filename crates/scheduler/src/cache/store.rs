@@ -29,6 +29,10 @@ impl<K: Resource> Store<K> {
         self.0.get(key)
     }
 
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<K>> {
+        self.0.values()
+    }
+
     pub(crate) fn in_namespace<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Arc<K>> {
         self.0.range(Key::new(namespace, "")..).take_while(move |(key, _)| key.namespace == namespace).map(|(_, object)| object)
     }

@@ -10,6 +10,7 @@ pub(crate) enum ClusterEvent {
     /// The taints or `spec.unschedulable` changed.
     NodeTaints,
     NodeAllocatable,
+    NodeDeclaredFeatures,
     NamespaceLabels,
     /// A pod was bound to a node, or the labels of a bound pod changed.
     PodAssigned,
@@ -22,6 +23,10 @@ pub(crate) enum ClusterEvent {
     /// A volume without a claim was created or changed, or a pod gave up the volumes that were assumed for it.
     VolumeAvailable,
     StorageClass,
+    /// A CSIDriver or a CSIStorageCapacity changed.
+    StorageCapacity,
+    /// The drivers in a CSINode changed, or a VolumeAttachment was deleted.
+    VolumeLimits,
 }
 
 /// When to try a rejected pod again after an event.

@@ -1,5 +1,6 @@
 //! Schedules a pod only where all of its claims can be used, and binds the claims that wait for their first consumer.
 
+mod capacity;
 mod reservation;
 #[cfg(test)]
 mod tests;
@@ -11,6 +12,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use tricorn_client::{Key, volumes};
 
+use self::capacity::Capacity;
 use self::reservation::{ClaimBinding, VolumeReservation};
 use crate::cache::{Assumption, Cache, NodeInfo, PodInfo, Storage};
 use crate::framework::{ClusterEvent, Filter, Plugin, PreFilterResult, QueueingHint, Rejection, Reservation};
@@ -18,6 +20,7 @@ use crate::framework::{ClusterEvent, Filter, Plugin, PreFilterResult, QueueingHi
 const UNBOUND_IMMEDIATE: &str = "pod has unbound immediate PersistentVolumeClaims";
 const NODE_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affinity";
 const BIND_CONFLICT: &str = "node(s) didn't find available persistent volumes to bind";
+const NOT_ENOUGH_SPACE: &str = "node(s) did not have enough free storage";
 const VOLUME_MISSING: &str = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
 
 pub(super) struct VolumeBinding;
@@ -28,13 +31,14 @@ impl Plugin for VolumeBinding {
     }
 
     fn requeues_on(&self, event: &ClusterEvent) -> bool {
-        matches!(event, ClusterEvent::NodeLabels | ClusterEvent::Claim(_) | ClusterEvent::VolumeAvailable | ClusterEvent::StorageClass)
+        use ClusterEvent::{Claim, NodeLabels, StorageCapacity, StorageClass, VolumeAvailable};
+        matches!(event, NodeLabels | Claim(_) | VolumeAvailable | StorageClass | StorageCapacity)
     }
 
     fn queueing_hint(&self, event: &ClusterEvent, pod: &PodInfo) -> QueueingHint {
         match event {
             ClusterEvent::Claim(claim) if !pod.claims.contains(claim) => QueueingHint::Skip,
-            ClusterEvent::NodeLabels => QueueingHint::AfterBackoff,
+            ClusterEvent::NodeLabels | ClusterEvent::StorageCapacity => QueueingHint::AfterBackoff,
             _ => QueueingHint::Immediately,
         }
     }
@@ -47,7 +51,7 @@ impl Plugin for VolumeBinding {
     }
 
     fn reserve(&self, pod: &PodInfo, node: &str, cache: &mut Cache) -> Option<Arc<dyn Reservation>> {
-        let bindings = PodClaims::new(pod, &cache.storage).ok()?.bindings_on(cache.node(node)?)?;
+        let bindings = PodClaims::new(pod, &cache.storage).ok()?.bindings_on(cache.node(node)?).ok()?;
         if bindings.is_empty() {
             return None;
         }
@@ -113,26 +117,30 @@ impl<'a> PodClaims<'a> {
         Ok(claims)
     }
 
-    /// How each unbound claim would get its volume on this node, or `None` if one of them cannot.
-    fn bindings_on(&self, node: &NodeInfo) -> Option<Vec<ClaimBinding>> {
+    /// How each unbound claim would get its volume on this node, or the reason why one of them cannot.
+    fn bindings_on(&self, node: &NodeInfo) -> Result<Vec<ClaimBinding>, &'static str> {
         let mut bindings: Vec<ClaimBinding> = Vec::new();
         for unbound in &self.unbound {
             let is_taken = |volume: &Arc<PersistentVolume>| bindings.iter().any(|binding| binding.uses(volume));
             let volume = unbound.find_volume(node, is_taken);
             if volume.is_none() && !unbound.can_provision_on(node) {
-                return None;
+                return Err(BIND_CONFLICT);
+            }
+            if volume.is_none() && !unbound.capacity.suffices_on(node) {
+                return Err(NOT_ENOUGH_SPACE);
             }
             bindings.push(ClaimBinding::new(unbound.claim.clone(), volume.cloned()));
         }
-        Some(bindings)
+        Ok(bindings)
     }
 }
 
 impl Filter<'_> for PodClaims<'_> {
     fn filter(&self, node: &NodeInfo) -> Result<(), Rejection> {
+        let unbound = self.bindings_on(node).err();
         let checks = [
             (NODE_CONFLICT, self.bound.iter().flatten().any(|volume| !volumes::is_accessible_from(volume, &node.node))),
-            (BIND_CONFLICT, self.bindings_on(node).is_none()),
+            (unbound.unwrap_or_default(), unbound.is_some()),
             (VOLUME_MISSING, self.bound.iter().any(Option::is_none)),
         ];
         let reasons: Vec<_> = checks.into_iter().filter(|(_, failed)| *failed).map(|(reason, _)| reason.into()).collect();
@@ -145,6 +153,7 @@ struct UnboundClaim<'a> {
     claim: &'a Arc<PersistentVolumeClaim>,
     class: &'a StorageClass,
     options: VolumeOptions<'a>,
+    capacity: Capacity,
 }
 
 enum VolumeOptions<'a> {
@@ -167,7 +176,7 @@ impl<'a> UnboundClaim<'a> {
                 None => VolumeOptions::Open(storage.free_volumes().filter(matches).collect()),
             },
         };
-        Self { claim, class, options }
+        Self { claim, class, options, capacity: Capacity::new(claim, class, storage) }
     }
 
     fn find_volume(&self, node: &NodeInfo, is_taken: impl Fn(&Arc<PersistentVolume>) -> bool) -> Option<&'a Arc<PersistentVolume>> {

@@ -6,7 +6,7 @@ use std::time::Instant;
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
 use kube::ResourceExt;
 use tricorn_client::Key;
 
@@ -23,6 +23,10 @@ pub(crate) enum Update {
     Claim(Delta<PersistentVolumeClaim>),
     Volume(Delta<PersistentVolume>),
     StorageClass(Delta<StorageClass>),
+    CsiNode(Delta<CSINode>),
+    CsiDriver(Delta<CSIDriver>),
+    StorageCapacity(Delta<CSIStorageCapacity>),
+    Attachment(Delta<VolumeAttachment>),
     Budget(Delta<PodDisruptionBudget>),
     Service(Delta<Service>),
     ReplicaSet(Delta<ReplicaSet>),
@@ -51,6 +55,27 @@ impl Scheduler {
             Update::StorageClass(delta) => {
                 self.cache.storage.classes.apply(&delta);
                 self.storage_changed(ClusterEvent::StorageClass, delta.deleted, now);
+            }
+            Update::CsiNode(delta) => {
+                if self.cache.storage.csi_nodes.apply(&delta).is_some_and(|old| delta.deleted || old.spec != delta.object.spec) {
+                    self.queue.on_event(&ClusterEvent::VolumeLimits, now);
+                }
+            }
+            Update::CsiDriver(delta) => {
+                self.cache.storage.drivers.apply(&delta);
+                self.queue.on_event(&ClusterEvent::StorageCapacity, now);
+            }
+            Update::StorageCapacity(delta) => {
+                self.cache.storage.capacities.apply(&delta);
+                if !delta.deleted {
+                    self.queue.on_event(&ClusterEvent::StorageCapacity, now);
+                }
+            }
+            Update::Attachment(delta) => {
+                self.cache.storage.apply_attachment(&delta);
+                if delta.deleted {
+                    self.queue.on_event(&ClusterEvent::VolumeLimits, now);
+                }
             }
             Update::Budget(delta) => drop(self.cache.budgets.apply(&delta)),
             Update::Service(delta) => drop(self.cache.services.apply(&delta)),
@@ -132,10 +157,12 @@ fn is_responsible_for(pod: &PodInfo) -> bool {
 fn node_events(old: &Node, new: &Node) -> Vec<ClusterEvent> {
     let [old_taints, new_taints] = [old, new].map(|node| node.spec.as_ref().map(|spec| (&spec.taints, spec.unschedulable)));
     let [old_allocatable, new_allocatable] = [old, new].map(|node| node.status.as_ref().map(|status| &status.allocatable));
+    let [old_features, new_features] = [old, new].map(|node| node.status.as_ref().map(|status| &status.declared_features));
     let changes = [
         (ClusterEvent::NodeLabels, old.labels() != new.labels()),
         (ClusterEvent::NodeTaints, old_taints != new_taints),
         (ClusterEvent::NodeAllocatable, old_allocatable != new_allocatable),
+        (ClusterEvent::NodeDeclaredFeatures, old_features != new_features),
     ];
     changes.into_iter().filter_map(|(event, changed)| changed.then_some(event)).collect()
 }

@@ -1,4 +1,4 @@
-//! VolumeBinding, VolumeRestrictions and VolumeZone, through the whole scheduler.
+//! VolumeBinding, VolumeRestrictions, NodeVolumeLimits and VolumeZone, through the whole scheduler.
 
 use serde_json::{Value, json};
 
@@ -213,4 +213,45 @@ fn zone_labels_of_a_volume_select_nodes() {
         let volume = with(with(volume("v", ""), "/spec/nodeAffinity", Value::Null), "/metadata/labels", labels);
         Driver::new([zoned("w1", "a"), zoned("w2", "b"), volume, bound(claim("c"), "v"), user("p", &["c"])]).expect(&[expected]);
     }
+}
+
+#[test]
+fn a_volume_is_provisioned_only_where_its_driver_reports_enough_storage() {
+    let capacity = |node: &str, size: &str| {
+        json!({"kind": "CSIStorageCapacity", "metadata": {"name": node, "namespace": "csi"},
+            "storageClassName": "late", "capacity": size, "nodeTopology": {"matchLabels": {"host": node}}})
+    };
+    let csi_driver = json!({"kind": "CSIDriver", "metadata": {"name": "d"}, "spec": {"storageCapacity": true}});
+    let fragmented = with(capacity("w1", "9Gi"), "/maximumVolumeSize", json!("1Mi"));
+    let mut driver = Driver::new([class("d"), csi_driver, fragmented, capacity("w2", "1023Mi"), claim("c"), user("p", &["c"])]);
+    driver.expect(&["2 node(s) did not have enough free storage"]);
+    driver.apply(capacity("w2", "1Gi"));
+    driver.wait(1);
+    driver.expect(&["p: pre-bind"]);
+    complete(&mut driver, "c", "v", "w2");
+    driver.expect(&["p: bind w2"]);
+}
+
+#[test]
+fn a_drivers_volume_limit_counts_shared_volumes_once_and_until_they_are_detached() {
+    let limit = |count: i32| {
+        let drivers = json!([{"name": "d", "nodeID": "w1", "allocatable": {"count": count}}]);
+        json!({"kind": "CSINode", "metadata": {"name": "w1"}, "spec": {"drivers": drivers}})
+    };
+    let storage = ["a", "b", "c"]
+        .map(|name| [with(volume(name, "w1"), "/spec/csi", json!({"driver": "d", "volumeHandle": name})), bound(claim(name), name)]);
+    let attachment = json!({"kind": "VolumeAttachment", "metadata": {"name": "x"},
+        "spec": {"attacher": "d", "nodeName": "w1", "source": {"persistentVolumeName": "a"}}});
+    let mut driver = Driver::new(storage.into_iter().flatten().chain([limit(1), attachment.clone(), user("b", &["b"])]));
+    driver.expect(&["1 node(s) exceed max volume count"]);
+    driver.delete(attachment);
+    driver.wait(1);
+    driver.expect(&["b: bind w1"]);
+    driver.apply(user("also-b", &["b"]));
+    driver.expect(&["also-b: bind w1"]);
+    driver.apply(user("c", &["c"]));
+    driver.expect(&["1 node(s) exceed max volume count"]);
+    driver.apply(limit(2));
+    driver.wait(1);
+    driver.expect(&["c: bind w1"]);
 }

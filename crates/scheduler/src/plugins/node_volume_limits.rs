@@ -1,0 +1,74 @@
+//! Rejects nodes on which a CSI driver would have more volumes than its entry in the node's CSINode allows.
+
+use std::collections::HashSet;
+
+use k8s_openapi::api::core::v1::PersistentVolume;
+use tricorn_client::Key;
+
+use crate::cache::{Cache, NodeInfo, PodInfo, Storage};
+use crate::framework::{ClusterEvent, Plugin, PreFilterResult, QueueingHint, Rejection, filter_with};
+
+pub(super) struct NodeVolumeLimits;
+
+impl Plugin for NodeVolumeLimits {
+    fn name(&self) -> &'static str {
+        "NodeVolumeLimits"
+    }
+
+    fn requeues_on(&self, event: &ClusterEvent) -> bool {
+        matches!(event, ClusterEvent::VolumeLimits | ClusterEvent::PodRemoved | ClusterEvent::Claim(_))
+    }
+
+    fn queueing_hint(&self, event: &ClusterEvent, pod: &PodInfo) -> QueueingHint {
+        match event {
+            ClusterEvent::Claim(claim) if !pod.claims.contains(claim) => QueueingHint::Skip,
+            _ => QueueingHint::AfterBackoff,
+        }
+    }
+
+    fn pre_filter<'a>(&self, pod: &'a PodInfo, cache: &'a Cache) -> PreFilterResult<'a> {
+        let storage = &cache.storage;
+        // A missing claim is reported by VolumeBinding.
+        let wanted: HashSet<CsiVolume<'a>> = pod.claims.iter().filter_map(|claim| CsiVolume::of_claim(claim, storage)).collect();
+        if wanted.is_empty() {
+            return Ok(None);
+        }
+        filter_with(move |node| fits(&wanted, node, storage).ok_or_else(|| Rejection::unschedulable("node(s) exceed max volume count")))
+    }
+}
+
+/// A volume that counts towards its driver's limit.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct CsiVolume<'a> {
+    driver: &'a str,
+    /// The volume handle, or the claim's UID until its volume exists.
+    id: &'a str,
+}
+
+impl<'a> CsiVolume<'a> {
+    fn of_volume(volume: &'a PersistentVolume) -> Option<Self> {
+        let csi = volume.spec.as_ref()?.csi.as_ref()?;
+        Some(Self { driver: &csi.driver, id: &csi.volume_handle })
+    }
+
+    fn of_claim(claim: &Key, storage: &'a Storage) -> Option<Self> {
+        let claim = storage.claims.get(claim)?;
+        match storage.volume_of(claim) {
+            Some(volume) => Self::of_volume(volume),
+            None => Some(Self { driver: &storage.class_of(claim)?.provisioner, id: claim.metadata.uid.as_deref()? }),
+        }
+    }
+}
+
+fn fits<'a>(wanted: &HashSet<CsiVolume<'a>>, node: &NodeInfo, storage: &'a Storage) -> bool {
+    let Some(csi_node) = storage.csi_nodes.get(&Key::new("", node.name())) else { return true };
+    let of_pods = node.pods.iter().flat_map(|pod| &pod.claims).filter_map(|claim| CsiVolume::of_claim(claim, storage));
+    // A volume whose pods are gone takes its place until it is detached.
+    let attached = storage.attached_to(node.name()).filter_map(|volume| CsiVolume::of_volume(volume));
+    let present: HashSet<CsiVolume<'a>> = of_pods.chain(attached).collect();
+    csi_node.spec.drivers.iter().all(|driver| {
+        let Some(limit) = driver.allocatable.as_ref().and_then(|allocatable| usize::try_from(allocatable.count?).ok()) else { return true };
+        let added = wanted.difference(&present).filter(|volume| volume.driver == driver.name).count();
+        added == 0 || added + present.iter().filter(|volume| volume.driver == driver.name).count() <= limit
+    })
+}
