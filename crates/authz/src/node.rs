@@ -64,7 +64,8 @@ impl NodeAuthorizer {
             ("", "secrets") => self.authorize_read(node, request, ObjectKind::Secret),
             ("", "configmaps") => self.authorize_read(node, request, ObjectKind::ConfigMap),
             ("", "persistentvolumeclaims") if request.subresource == "status" => self.authorize_status(node, request, ObjectKind::Claim),
-            ("", "persistentvolumeclaims") => self.authorize_get(node, request, ObjectKind::Claim),
+            // Upstream allows only get. A watch of one claim tells the kubelet of an expansion without polling.
+            ("", "persistentvolumeclaims") => self.authorize_read(node, request, ObjectKind::Claim),
             ("", "persistentvolumes") => self.authorize_get(node, request, ObjectKind::Volume),
             ("resource.k8s.io", "resourceclaims") => self.authorize_get(node, request, ObjectKind::ResourceClaim),
             ("storage.k8s.io", "volumeattachments") => self.authorize_get(node, request, ObjectKind::Attachment),

@@ -44,6 +44,10 @@ fn node_can_read_what_its_pods_use() {
         assert_eq!(refused, no_opinion("no relationship found between node 'n2' and this object"), "{resource} {name}");
         assert!(!authorizer.authorize(&request_for(&one, "get", resource, "other", "other")).allowed(), "{resource}");
     }
+    for (resource, name) in [("secrets", "s-vol"), ("configmaps", "cm-env"), ("persistentvolumeclaims", "c")] {
+        let may_watch = |user, name| authorizer.authorize(&request_for(user, "watch", resource, "a", name)).allowed();
+        assert_eq!([may_watch(&one, name), may_watch(&one, ""), may_watch(&two, name)], [true, false, false], "{resource}");
+    }
     let token = Attributes { subresource: "token", ..request_for(&one, "create", "serviceaccounts", "a", "sa") };
     assert!(authorizer.authorize(&token).allowed());
     assert!(!authorizer.authorize(&Attributes { name: "default", ..token }).allowed());
