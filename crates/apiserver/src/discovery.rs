@@ -9,7 +9,6 @@ pub(crate) use groups::{CUSTOM_PRIORITIES, Served};
 use crate::codec::media::{Encoding, Offer, View};
 use crate::codec::{media, respond};
 use crate::context::RequestContext;
-use crate::handlers::HandlerTable;
 use crate::http::HandlerResult;
 use http::StatusCode;
 use http::header::{ACCEPT, CACHE_CONTROL, ETAG, HeaderValue, IF_NONE_MATCH, VARY};
@@ -24,7 +23,7 @@ const AGGREGATED_PROTOBUF: &str = "application/vnd.kubernetes.protobuf;g=apidisc
 
 /// Serves `/api`, `/apis` and the groups and versions below them. `address` is the server's advertised `host:port`.
 pub(crate) fn serve(served: Served<'_>, address: &str, context: &RequestContext) -> HandlerResult {
-    let (handlers, groups) = (served.handlers, served.groups());
+    let groups = served.groups();
     let parts: Vec<&str> = context.info.path.trim_matches('/').split('/').collect();
     match parts.as_slice() {
         ["api"] | ["apis"] => {
@@ -46,7 +45,7 @@ pub(crate) fn serve(served: Served<'_>, address: &str, context: &RequestContext)
             let document = if core { discovery::api_versions(address) } else { discovery::api_group_list(&groups) };
             respond::value(context, StatusCode::OK, &document)
         }
-        ["api", version] => resources(context, handlers, "", version),
+        ["api", version] => resources(context, served, "", version),
         ["apis", group] => {
             let Some((_, versions)) = groups.iter().find(|(name, _)| name == group) else { return not_found(group) };
             let mut document = discovery::api_group(group, versions);
@@ -54,7 +53,7 @@ pub(crate) fn serve(served: Served<'_>, address: &str, context: &RequestContext)
             document["apiVersion"] = json!("v1");
             respond::value(context, StatusCode::OK, &document)
         }
-        ["apis", group, version] => resources(context, handlers, group, version),
+        ["apis", group, version] => resources(context, served, group, version),
         _ => Err(Status::path_not_found()),
     }
 }
@@ -65,11 +64,11 @@ pub(crate) fn not_found(group: &str) -> HandlerResult {
     if is_builtin { Err(Status::path_not_found()) } else { Ok(respond::page_not_found()) }
 }
 
-fn resources(context: &RequestContext, handlers: &HandlerTable, group: &str, version: &str) -> HandlerResult {
-    if !handlers.resources().any(|resource| resource.group == group && resource.version == version) {
+fn resources(context: &RequestContext, served: Served<'_>, group: &str, version: &str) -> HandlerResult {
+    if !served.resources().any(|resource| resource.group == group && resource.version == version) {
         return not_found(group);
     }
-    respond::value(context, StatusCode::OK, &discovery::api_resource_list(group, version, handlers.resources()))
+    respond::value(context, StatusCode::OK, &discovery::api_resource_list(group, version, served.resources()))
 }
 
 /// The body of `/`: a list of all paths.

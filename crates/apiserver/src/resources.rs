@@ -5,12 +5,14 @@ mod component_status;
 mod eviction;
 mod pod_streams;
 mod proxy;
+mod resource_metrics;
 mod reviews;
 mod scale;
 mod spdy;
 mod stream_translator;
 mod token;
 
+pub(crate) use resource_metrics::ResourceMetrics;
 pub(crate) use token::TokenIssuer;
 
 use crate::auth::Authenticator;

@@ -25,7 +25,7 @@ use crate::egress::Egress;
 use crate::filters::limits::Limits;
 use crate::flowcontrol;
 use crate::metrics::{self, Metrics};
-use crate::resources::{Resources, TokenIssuer};
+use crate::resources::{ResourceMetrics, Resources, TokenIssuer};
 use crate::rest::verbs::Watches;
 use crate::rest::{Admission, WritePipeline};
 use crate::storage::Storage;
@@ -46,6 +46,8 @@ pub(crate) struct Server {
     pub authorization: Arc<Authorization>,
     pub pipeline: Arc<WritePipeline>,
     pub resources: Resources,
+    /// `None` if it is switched off.
+    pub resource_metrics: Option<ResourceMetrics>,
     pub custom_resources: Arc<CustomResources>,
     pub aggregator: Arc<Aggregator>,
     pub bootstrap: Arc<Bootstrap>,
@@ -104,6 +106,7 @@ impl Server {
             },
         };
         Arc::new(Self {
+            resource_metrics: config.resource_metrics.then(|| ResourceMetrics::new(storage.clone(), egress.clone())),
             custom_resources: Arc::new(CustomResources::new(pipeline.clone(), egress.clone())),
             aggregator: Arc::new(Aggregator::new(
                 pipeline.clone(),

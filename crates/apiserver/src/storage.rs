@@ -62,7 +62,12 @@ impl Storage {
 
     /// Lists all objects of a resource, at least as fresh as `version`.
     pub(crate) async fn list_all(&self, resource: &StoredResource, version: Freshness) -> Result<Vec<Arc<Object>>, Status> {
-        match self.registry.list(resource, &ListQuery { version, ..ListQuery::default() }).await? {
+        self.list(resource, &ListQuery { version, ..ListQuery::default() }).await
+    }
+
+    /// Lists the objects that an unpaged query selects.
+    pub(crate) async fn list(&self, resource: &StoredResource, query: &ListQuery) -> Result<Vec<Arc<Object>>, Status> {
+        match self.registry.list(resource, query).await? {
             ListOutcome::Page(listing) => Ok(listing.objects),
             ListOutcome::Expired { message, .. } => Err(Status::expired(message)),
         }

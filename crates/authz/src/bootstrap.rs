@@ -8,6 +8,7 @@ const CLUSTER: &str = include_str!("../tables/cluster.txt");
 const CONTROLLERS: &str = include_str!("../tables/controllers.txt");
 const BUILTIN_CONTROLLERS: &str = include_str!("../tables/builtin_controllers.txt");
 const NAMESPACES: &str = include_str!("../tables/namespaces.txt");
+const RESOURCE_METRICS: &str = include_str!("../tables/resource_metrics.txt");
 const TRUST_BUNDLES: &str = include_str!("../tables/trust_bundles.txt");
 
 const API_VERSION: &str = "rbac.authorization.k8s.io/v1";
@@ -17,7 +18,13 @@ const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "updat
 
 /// All bootstrap ClusterRoles, ClusterRoleBindings, Roles and RoleBindings, roles before bindings.
 pub fn bootstrap_objects() -> Vec<Value> {
-    objects(&[(CLUSTER, ""), (CONTROLLERS, "system:controller:"), (BUILTIN_CONTROLLERS, "system:controller:"), (NAMESPACES, "")])
+    objects(&[
+        (CLUSTER, ""),
+        (RESOURCE_METRICS, ""),
+        (CONTROLLERS, "system:controller:"),
+        (BUILTIN_CONTROLLERS, "system:controller:"),
+        (NAMESPACES, ""),
+    ])
 }
 
 /// The extra role and binding for clusters that serve ClusterTrustBundles, which let every service account read them.
@@ -193,14 +200,18 @@ mod tests {
 
     #[test]
     fn every_table_line_parses() {
-        for line in [CLUSTER, CONTROLLERS, BUILTIN_CONTROLLERS, NAMESPACES].iter().flat_map(|t| t.lines()).filter(|l| l.starts_with(' ')) {
+        for line in [CLUSTER, RESOURCE_METRICS, CONTROLLERS, BUILTIN_CONTROLLERS, NAMESPACES]
+            .iter()
+            .flat_map(|t| t.lines())
+            .filter(|l| l.starts_with(' '))
+        {
             let words: Vec<&str> = line.split_whitespace().collect();
             assert!(rule(&words).is_some(), "{line}");
         }
         let objects = bootstrap_objects();
         let count = |kind: &str| objects.iter().filter(|o| o["kind"] == kind).count();
         let own = BUILTIN_CONTROLLERS.lines().filter(|line| line.starts_with("role ")).count();
-        assert_eq!((count("ClusterRole"), count("Role"), count("RoleBinding")), (70 + own, 8, 8));
+        assert_eq!((count("ClusterRole"), count("Role"), count("RoleBinding")), (71 + own, 8, 8));
         let of_controllers = |o: &&Value| o["metadata"]["name"].as_str().is_some_and(|n| n.starts_with("system:controller:"));
         let controllers = objects.iter().filter(of_controllers).filter(|o| o["kind"] == "ClusterRoleBinding").count();
         assert_eq!((count("ClusterRoleBinding"), controllers), (51 + own, 38 + own));

@@ -115,6 +115,12 @@ pub(crate) fn unstored(context: &RequestContext, handler: &ResourceHandler, code
     }
 }
 
+/// Responds with an object or list of a kind that has no handler and no protobuf form. `build` makes the requested view of it.
+pub(crate) fn computed(context: &RequestContext, is_list: bool, build: impl FnOnce(View) -> Value) -> HandlerResult {
+    let format = object_format(context, Offer::CustomObjects, is_list)?;
+    encode_value(context, StatusCode::OK, format, &build(format.view))
+}
+
 /// Responds with a list, or a page of one.
 pub(crate) fn list(context: &RequestContext, handler: &ResourceHandler, listing: ListPage) -> HandlerResult {
     let format = object_format(context, offer(handler), true)?;

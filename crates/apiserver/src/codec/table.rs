@@ -56,7 +56,8 @@ pub(crate) fn unstored(handler: &ResourceHandler, document: &Value, options: Tab
     fill_rows(table, &[document], options, metadata, Value::clone)
 }
 
-fn fill_rows(
+/// Completes a Table that has a row of cells for each of `objects`.
+pub(crate) fn fill_rows(
     mut table: Value,
     objects: &[&Value],
     (meta, include): TableOptions,

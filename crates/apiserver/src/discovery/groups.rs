@@ -5,7 +5,7 @@ use crate::handlers::{HandlerTable, preference};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::sync::Arc;
-use tricorn_schema::{catalog, discovery};
+use tricorn_schema::{Resource, catalog, discovery};
 
 /// `groupPriorityMinimum` and `versionPriority` of the APIServices for CRDs.
 pub(crate) const CUSTOM_PRIORITIES: (u32, u32) = (1000, 100);
@@ -14,6 +14,8 @@ pub(crate) const CUSTOM_PRIORITIES: (u32, u32) = (1000, 100);
 #[derive(Clone, Copy)]
 pub(crate) struct Served<'a> {
     pub handlers: &'a HandlerTable,
+    /// The resources that have no handler. An APIService for their group version takes precedence.
+    pub computed: &'a [Resource],
     pub aggregated: &'a [Arc<ApiService>],
 }
 
@@ -22,18 +24,24 @@ impl<'a> Served<'a> {
         self.aggregated.iter().map(AsRef::as_ref).find(|service| service.group == group && service.version == version)
     }
 
+    /// The resources that this server serves itself.
+    pub(super) fn resources(self) -> impl Iterator<Item = &'a Resource> + Clone {
+        self.handlers.resources().chain(self.computed)
+    }
+
     /// The groups, built-in ones first, each with its preferred version first.
     pub(super) fn groups(self) -> Vec<(&'a str, Vec<&'a str>)> {
         let mut groups = self.handlers.groups();
-        if self.aggregated.is_empty() {
-            return groups;
-        }
-        for ApiService { group, version, .. } in self.aggregated.iter().map(AsRef::as_ref) {
+        let aggregated = self.aggregated.iter().map(|service| (&service.group, &service.version));
+        for (group, version) in self.computed.iter().map(|resource| (&resource.group, &resource.version)).chain(aggregated) {
             match groups.iter_mut().find(|(name, _)| name == group) {
                 Some((_, versions)) if versions.contains(&version.as_str()) => {}
                 Some((_, versions)) => versions.push(version),
                 None => groups.push((group, vec![version])),
             }
+        }
+        if self.aggregated.is_empty() {
+            return groups;
         }
         let priorities = |group: &str, version: &str| match self.api_service(group, version) {
             Some(service) => (service.group_priority, service.version_priority),
@@ -51,7 +59,7 @@ impl<'a> Served<'a> {
 
     /// The aggregated discovery document of these groups. The resources of an unreachable backend are the last known ones.
     pub(super) fn aggregated_document(self, groups: &[(&str, Vec<&str>)]) -> Value {
-        let mut document = discovery::aggregated(groups, self.handlers.resources());
+        let mut document = discovery::aggregated(groups, self.resources());
         for (at, (group, versions)) in groups.iter().enumerate() {
             for (place, version) in versions.iter().enumerate() {
                 let Some(service) = self.api_service(group, version) else { continue };

@@ -76,6 +76,8 @@ pub struct ApiServerConfig {
     pub authorizers: Arc<Authorizers>,
     /// Which beta versions are served.
     pub runtime_config: RuntimeConfig,
+    /// Whether the server itself serves `metrics.k8s.io` while no APIService does.
+    pub resource_metrics: bool,
     /// Which admission plugins run.
     pub admission_plugins: PluginSelection,
     /// The audit policy and backends, if auditing is on.
@@ -133,6 +135,7 @@ impl ApiServerConfig {
             authentication: Arc::default(),
             authorizers: Arc::default(),
             runtime_config: RuntimeConfig::default(),
+            resource_metrics: true,
             admission_plugins: PluginSelection::default(),
             audit: None,
             cors_allowed_origins: Vec::new(),

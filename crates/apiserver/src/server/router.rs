@@ -22,6 +22,9 @@ pub(super) async fn dispatch(server: &Server, context: &RequestContext, request:
         if let Some(service) = server.aggregator.route(info) {
             return Box::pin(service.proxy(&context.user, info, request)).await;
         }
+        if let Some(metrics) = server.resource_metrics.as_ref().filter(|metrics| metrics.serves(context)) {
+            return Box::pin(metrics.serve(context)).await;
+        }
         handler = find();
     }
     if is_openapi {
@@ -92,7 +95,9 @@ fn path(server: &Server, context: &RequestContext) -> HandlerResult {
     let only_reads = matches!(context.info.verb.as_str(), "get" | "head");
     let trimmed = path.trim_end_matches('/');
     let address = || std::net::SocketAddr::new(server.config.advertise_address, server.config.advertise_port).to_string();
-    let served = Served { handlers: &server.storage.handlers.load(), aggregated: &server.aggregator.services() };
+    let handlers = server.storage.handlers.load();
+    let computed = server.resource_metrics.as_ref().map(|metrics| metrics.resources(&handlers)).unwrap_or_default();
+    let served = Served { handlers: &handlers, computed, aggregated: &server.aggregator.services() };
     let discover = || discovery::serve(served, &address(), context);
     match trimmed {
         // Upstream restricts the method on these paths only.
