@@ -7,6 +7,7 @@ mod framework;
 
 mod apps;
 mod auth;
+mod autoscaling;
 mod batch;
 mod lifecycle;
 mod network;
@@ -29,6 +30,7 @@ pub fn run(environment: Environment) -> BoxFuture<'static, ()> {
 fn register(manager: &mut framework::Manager) {
     apps::register(manager);
     auth::register(manager);
+    autoscaling::register(manager);
     batch::register(manager);
     lifecycle::register(manager);
     network::register(manager);

@@ -1,6 +1,5 @@
 //! Controllers that clean up and account for objects of any kind.
 
-mod discovery;
 mod dynamic;
 mod flow_schemas;
 mod garbage_collector;

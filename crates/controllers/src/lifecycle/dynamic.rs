@@ -6,7 +6,7 @@ use kube::{Api, Client};
 use serde_json::Value;
 use tricorn_client::{Context as _, Key, PartialObjectMetadata, RequestError};
 
-use crate::lifecycle::discovery::ServedResource;
+use crate::framework::discovery::ServedResource;
 
 /// Objects in one page of a list.
 const PAGE_SIZE: u32 = 500;

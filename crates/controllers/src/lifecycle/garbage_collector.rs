@@ -25,8 +25,8 @@ use self::graph::{Graph, Node, WorkItem};
 use self::monitors::Monitors;
 pub(super) use self::plan::{FOREGROUND, ORPHAN, has_finalizer};
 use super::dynamic::DynamicApi;
+use crate::framework::discovery::ServedResource;
 use crate::framework::{Builder, Context, ControllerError};
-use crate::lifecycle::discovery::ServedResource;
 
 const WORKERS: usize = 20;
 /// How soon to requeue when no watch is certain to report the awaited change.

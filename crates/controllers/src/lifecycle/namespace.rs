@@ -14,8 +14,8 @@ use tricorn_client::{Clock, Informer, Key, Next, Objects, RequestError};
 use self::plan::{Progress, Remaining};
 use super::dynamic::DynamicApi;
 use super::garbage_collector::{FOREGROUND, ORPHAN, has_finalizer};
+use crate::framework::discovery::{self, ServedResource};
 use crate::framework::{Builder, Context, ControllerError, parallelize};
-use crate::lifecycle::discovery::{self, ServedResource};
 
 const WORKERS: usize = 10;
 /// The entry of `spec.finalizers` that stands for a namespace's content.

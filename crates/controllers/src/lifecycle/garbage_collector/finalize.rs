@@ -14,8 +14,8 @@ use super::graph::{Graph, Node};
 use super::monitors::is_collected;
 use super::plan::{FOREGROUND, ORPHAN, has_finalizer};
 use super::{Collector, RECHECK_INTERVAL};
+use crate::framework::discovery;
 use crate::framework::parallelize;
-use crate::lifecycle::discovery;
 use crate::lifecycle::dynamic::DynamicApi;
 
 /// How many times a patch is tried on an object that keeps changing.

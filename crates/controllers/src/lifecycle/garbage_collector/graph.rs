@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use tricorn_client::PartialObjectMetadata;
 
 use super::plan::{FOREGROUND, ORPHAN, is_deleting_with};
-use crate::lifecycle::discovery::ServedResource;
+use crate::framework::discovery::ServedResource;
 
 /// An item of the collector's queue.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -11,7 +11,7 @@ use tricorn_client::{Change, MetadataInformer, Queue, RequestError, Subscription
 use super::Collector;
 use super::graph::{Node, WorkItem};
 use crate::framework::Context;
-use crate::lifecycle::discovery::{self, ServedResource};
+use crate::framework::discovery::{self, ServedResource};
 
 /// How long to wait for the first lists. Starting without them is safe, but costs a request for each owner that is not cached.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);

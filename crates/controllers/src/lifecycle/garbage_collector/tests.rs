@@ -97,7 +97,7 @@ async fn an_unavailable_api_service_holds_up_no_deletion() {
     let service = json!({"namespace": "default", "name": "missing"});
     let spec = json!({"group": "sea.example", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1, "service": service});
     h.create::<APIService>(json!({"metadata": {"name": "v1.sea.example"}, "spec": spec})).await;
-    assert!(!crate::lifecycle::discovery::resources(&h.client).await.unwrap().1);
+    assert!(!crate::framework::discovery::resources(&h.client).await.unwrap().1);
     h.restart().await;
     for (name, policy) in [("a", PropagationPolicy::Background), ("b", PropagationPolicy::Foreground), ("c", PropagationPolicy::Orphan)] {
         create::<Secret>(&h, name, &[&config_map(&h, name, &[]).await]).await;

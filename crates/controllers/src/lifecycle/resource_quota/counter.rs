@@ -14,7 +14,7 @@ use tricorn_client::{Change, Informer, Key, MetadataInformer, Queue, RequestErro
 
 use super::{enqueue, not_older_than, plan};
 use crate::framework::Context;
-use crate::lifecycle::discovery;
+use crate::framework::discovery;
 
 /// How long to wait for a first list before the quota is counted without that resource.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,28 +10,28 @@ use tricorn_client::{Context as _, RequestError};
 
 /// One resource, as discovery describes it.
 #[derive(Clone, Debug)]
-pub(super) struct ServedResource {
-    pub(super) resource: ApiResource,
-    pub(super) namespaced: bool,
-    pub(super) verbs: Vec<String>,
+pub(crate) struct ServedResource {
+    pub(crate) resource: ApiResource,
+    pub(crate) namespaced: bool,
+    pub(crate) verbs: Vec<String>,
     /// Whether it belongs to an aggregated API that is unavailable.
-    pub(super) is_stale: bool,
+    pub(crate) is_stale: bool,
 }
 
 impl ServedResource {
     /// Whether all of `verbs` are offered.
-    pub(super) fn supports(&self, verbs: &[&str]) -> bool {
+    pub(crate) fn supports(&self, verbs: &[&str]) -> bool {
         verbs.iter().all(|verb| self.verbs.iter().any(|supported| supported == verb))
     }
 
     /// "pods", or "deployments.apps".
-    pub(super) fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         tricorn_meta::gvk::qualify(&self.resource.plural, &self.resource.group)
     }
 }
 
 /// All resources but subresources, and whether that is certain: it is not while an aggregated API has never been reached.
-pub(super) async fn resources(client: &Client) -> Result<(Vec<ServedResource>, bool), RequestError> {
+pub(crate) async fn resources(client: &Client) -> Result<(Vec<ServedResource>, bool), RequestError> {
     let (core, named) = join(client.list_core_api_versions_aggregated(), client.list_api_groups_aggregated()).await;
     let (core, named) =
         (core.context("discover", || "the core group".to_owned())?, named.context("discover", || "the API groups".to_owned())?);
