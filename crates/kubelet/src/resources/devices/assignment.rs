@@ -84,7 +84,7 @@ impl Devices {
         let _assigning = self.assigning.lock().await;
         loop {
             let Some(request) = self.state.lock().next_request(pod) else { return Ok(()) };
-            let assignment = self.choose(pod, &request).await?;
+            let assignment = Box::pin(self.choose(pod, &request)).await?;
             let mut state = self.state.lock();
             let assignments = state.assignments.entry(spec::uid(pod).to_owned()).or_default();
             assignments.push(assignment);
@@ -131,7 +131,7 @@ impl Devices {
         for assignment in assignments {
             if assignment.needs_pre_start {
                 let plugin = self.state.lock().plugin(&assignment.resource)?;
-                plugin.pre_start(assignment.ids.clone()).await?;
+                Box::pin(plugin.pre_start(assignment.ids.clone())).await?;
             }
             apply(assignment.response()?, config);
         }
