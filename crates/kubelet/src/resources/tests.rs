@@ -126,7 +126,7 @@ async fn cgroups_get_their_limits_and_only_grow_before_a_resize() {
     let context = context(root.path());
     let (manager, _tree) = (&context.resources, Tree::start(&context).await);
     let limited = |cpu: &str, memory: &str| {
-        let resources = json!({"requests": {"cpu": "500m"}, "limits": {"cpu": cpu, "memory": memory}});
+        let resources = json!({"requests": {"cpu": "250m"}, "limits": {"cpu": cpu, "memory": memory}});
         Arc::new(pod("a", &json!({}), &json!({"containers": [{"name": "main", "resources": resources}]})))
     };
     let (before, after) = (limited("1", "64Mi"), limited("500m", "128Mi"));
@@ -151,7 +151,7 @@ async fn cgroups_get_their_limits_and_only_grow_before_a_resize() {
     let weights = || ["burstable", "besteffort"].map(|class| read(&format!("{node}/{class}"), "cpu.shares", "cpu.weight"));
     let admitted = async {
         manager.admit(&context, &after).await.unwrap();
-        until(|| weights() == if is_unified { [20, 1] } else { [512, 2] }).await;
+        until(|| weights() == if is_unified { [10, 1] } else { [256, 2] }).await;
     };
     tokio::select! {
         () = upkeep::update_burstable_weight(manager) => unreachable!(),
