@@ -92,7 +92,7 @@ struct Launcher {
 }
 
 impl Launcher {
-    /// Writes the configuration each time, since a package upgrade may have replaced the program.
+    /// Generates the configuration each time, since a package upgrade may have replaced the program.
     async fn spawn(&self) -> Result<Child> {
         let Self { config, driver, state_dir, log } = self;
         let program = std::path::absolute(&config.containerd).map_err(Error::io("resolve", &config.containerd))?;
@@ -107,11 +107,11 @@ impl Launcher {
             may_lower_oom_score: may_lower_oom_score(),
         };
         let file = configuration_file(config);
-        settings
-            .to_toml(config)
-            .map_err(std::io::Error::other)
-            .and_then(|text| std::fs::write(&file, text))
-            .map_err(Error::io("write", &file))?;
+        let text = settings.to_toml(config).map_err(|error| Error::Invalid(format!("generate {}: {error}", file.display())))?;
+        // Not rewritten without need, so that containerd restarts on a full disk.
+        if !std::fs::read_to_string(&file).is_ok_and(|written| written == text) {
+            std::fs::write(&file, text).map_err(Error::io("write", &file))?;
+        }
 
         let start = || {
             let mut command = Command::new(&program);
