@@ -3,6 +3,8 @@
 mod inventory;
 mod orphans;
 mod static_pods;
+#[cfg(test)]
+pub(crate) mod tests;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -51,6 +53,10 @@ pub fn list(pods: &Pods) -> Vec<Arc<Pod>> {
 pub fn find(pods: &Pods, namespace: &str, name: &str) -> Option<Arc<Pod>> {
     let is_named = |pod: &Pod| spec::namespace(pod) == namespace && spec::name(pod) == name;
     pods.lock().values().filter(|handle| is_named(&handle.pod())).min_by_key(|handle| handle.is_removed()).map(|handle| handle.pod())
+}
+
+fn is_ending(pod: &Pod) -> bool {
+    spec::is_terminal(pod) || pod.metadata.deletion_timestamp.is_some()
 }
 
 /// Watches the sources of pods and the runtime, and owns the pod workers.
@@ -190,10 +196,8 @@ impl PodManager {
         mirrors.into_iter().for_each(|mirror| self.update_mirror(mirror));
         self.restore_resources(&pods);
         self.sync_static_pods();
-        let needs_admission = |pod: &Pod| {
-            let is_ending = spec::is_terminal(pod) || pod.metadata.deletion_timestamp.is_some();
-            !is_ending && self.handle(spec::uid(pod)).is_none() && !self.inventory.has_sandbox(spec::uid(pod))
-        };
+        let needs_admission =
+            |pod: &Pod| !is_ending(pod) && self.handle(spec::uid(pod)).is_none() && !self.inventory.has_sandbox(spec::uid(pod));
         pods.sort_by(|one, other| one.metadata.creation_timestamp.cmp(&other.metadata.creation_timestamp));
         let (new, known): (Vec<_>, Vec<_>) = pods.into_iter().partition(|pod| needs_admission(pod));
         known.into_iter().for_each(|pod| self.update_pod(pod));
@@ -237,14 +241,13 @@ impl PodManager {
     /// Passes a pod from the API to its worker.
     fn update_pod(&mut self, pod: Arc<Pod>) {
         let (sources, uid) = (&self.context.sources, spec::uid(&pod));
-        let is_ending = spec::is_terminal(&pod) || pod.metadata.deletion_timestamp.is_some();
-        if is_ending {
+        if is_ending(&pod) {
             sources.remove_checkpoint(uid);
         }
         match self.handle(uid) {
             Some(handle) if !handle.is_removed() => {
                 // An ending pod stays unconfirmed, since its worker may be in the middle of a sync with the checkpoint's version.
-                if !is_ending {
+                if !is_ending(&pod) {
                     sources.set_unconfirmed(uid, false);
                 }
                 handle.update(pod.clone());
@@ -279,7 +282,11 @@ impl PodManager {
     }
 
     fn save_checkpoint(&self, uid: &str, handle: Arc<WorkerHandle>) {
-        let pod = move || Some(handle.local_pod()).filter(|pod| pod.spec.is_some() && !spec::is_terminal(pod));
+        let pod = move || {
+            // The worker's version has the latest status and the allocated resources, but may not show the pod's end yet.
+            let latest = Some(handle.pod()).filter(|pod| is_ending(pod)).unwrap_or_else(|| handle.local_pod());
+            Some(latest).filter(|pod| pod.spec.is_some() && !spec::is_terminal(pod))
+        };
         self.context.sources.save_checkpoint(uid, pod);
     }
 

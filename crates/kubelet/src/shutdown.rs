@@ -2,6 +2,8 @@
 
 mod logind;
 mod plan;
+#[cfg(test)]
+mod tests;
 
 use std::collections::HashSet;
 use std::path::Path;

@@ -101,12 +101,14 @@ impl<K: Kind> Store<K> {
     /// An object in the pod's namespace. A pod's first read goes to the API, since it may have been created because the object changed.
     pub async fn get(self: &Arc<Self>, pod: &Pod, name: &str) -> Result<Option<K>, String> {
         let (key, uid) = ((spec::namespace(pod).to_owned(), name.to_owned()), spec::uid(pod));
-        let generation = match self.entries.lock().get(&key) {
+        let (generation, has_fallback) = match self.entries.lock().get(&key) {
             Some(entry) if entry.users.get(uid) == Some(&true) => return Ok(entry.object.as_deref().cloned()),
-            entry => entry.map(|entry| entry.generation),
+            // An immutable object that another pod has read may have been replaced since, and no watch would correct that.
+            Some(entry) => (Some(entry.generation), entry.watch.is_some() || entry.users.contains_key(uid)),
+            None => (None, false),
         };
         let api = self.api(&key);
-        let response = request(generation.is_some(), || api.get_opt(name)).await;
+        let response = request(has_fallback, || api.get_opt(name)).await;
         let mut entries = self.entries.lock();
         let failed = |message: &str| format!("get {} {}/{name}: {message}", K::kind(&()), key.0);
         let entry = match response {
@@ -116,7 +118,9 @@ impl<K: Kind> Store<K> {
                 self.replace(&key, entry, object, Origin::Get(generation));
                 entry
             }
-            Err(failure) => entries.get_mut(&key).filter(|_| failure.is_temporary).ok_or_else(|| failed(&failure.message))?,
+            Err(failure) => {
+                entries.get_mut(&key).filter(|_| has_fallback && failure.is_temporary).ok_or_else(|| failed(&failure.message))?
+            }
         };
         if entry.users.insert(uid.to_owned(), true).is_none() {
             self.save(&key);

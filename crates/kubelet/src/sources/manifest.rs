@@ -152,7 +152,7 @@ pub(super) mod tests {
                      volumes: [{name: v, downwardAPI: {defaultMode: 0440}}]\n";
         let pod = one(&format!("{WEB}{extra}"));
         assert!(crate::sources::is_static(&pod));
-        assert_eq!(spec::display(&pod), "default/web-w1");
+        assert_eq!([spec::namespace(&pod), spec::name(&pod)], ["default", "web-w1"]);
         let spec = &json!(pod)["spec"];
         assert_eq!(
             [&spec["nodeName"], &spec["restartPolicy"], &spec["containers"][0]["resources"]["requests"]["cpu"]],

@@ -84,7 +84,7 @@ impl Manifests {
         for (file, pod) in all {
             match chosen.iter().find(|(_, other)| has_same_name(pod, other)) {
                 Some((first, _)) => {
-                    self.problems.insert((directory.join(file), format!("pod {} is already defined in {first}", spec::display(pod))));
+                    self.problems.insert((directory.join(file), format!("pod {} is already defined in {first}", spec::name(pod))));
                 }
                 None => chosen.push((file, pod)),
             }
