@@ -31,8 +31,7 @@ const VERSION: &str = "v1beta1";
 const API_VERSION: &str = "metrics.k8s.io/v1beta1";
 /// What is read of each node and pod.
 const NODE_PATHS: [&str; 3] = ["metadata.name", "metadata.labels", "status.conditions"];
-const POD_PATHS: [&str; 7] =
-    ["metadata.name", "metadata.namespace", "metadata.labels", "metadata.uid", "metadata.annotations", "spec.nodeName", "status.phase"];
+const POD_PATHS: [&str; 6] = ["metadata.name", "metadata.namespace", "metadata.labels", "metadata.uid", "spec.nodeName", "status.phase"];
 
 pub(crate) struct ResourceMetrics {
     storage: Arc<Storage>,

@@ -5,9 +5,6 @@ use serde_json::{Value, json};
 use tricorn_meta::json::{list, text};
 use tricorn_meta::{Quantity, Timestamp};
 
-/// On a mirror pod: the UID under which its kubelet knows the static pod.
-const MIRROR: &str = "kubernetes.io/config.mirror";
-
 fn usage(sample: &Sample) -> Option<Value> {
     let cpu: Quantity = format!("{}n", sample.nano_cores?).parse().ok()?;
     Some(json!({"cpu": cpu.to_string(), "memory": Quantity::from_bytes(i64::try_from(sample.memory_bytes).ok()?).to_string()}))
@@ -33,8 +30,8 @@ pub(super) fn node_metrics(node: &Value, samples: &Samples, now: Timestamp) -> O
 /// `None` unless every reported container has its usage, since an autoscaler would take a part of the pod for the whole.
 pub(super) fn pod_metrics(pod: &Value, samples: &Samples, now: Timestamp) -> Option<Value> {
     let field = |name: &str| text(&pod["metadata"], name).to_owned();
-    let uid = pod["metadata"]["annotations"][MIRROR].as_str().map_or_else(|| field("uid"), str::to_owned);
-    let containers = samples.pods.get(&PodReference { namespace: field("namespace"), name: field("name"), uid })?;
+    // A kubelet reports a static pod under the UID of its mirror pod.
+    let containers = samples.pods.get(&PodReference { namespace: field("namespace"), name: field("name"), uid: field("uid") })?;
     let earliest =
         containers.iter().filter_map(|(_, sample)| sample.as_ref()).min_by_key(|sample| sample.time.millis() - sample.window_millis)?;
     let mut metrics = common("PodMetrics", pod, earliest, now);
