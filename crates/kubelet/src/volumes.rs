@@ -1,34 +1,47 @@
 //! The volume manager: sets up a pod's volumes before its first container, refreshes them while it runs, and tears them down after its
 //! last container.
 //!
-//! The desired state is the pod's spec. The actual state is on disk below the pod's directory, in upstream's layout, so a restarted kubelet
-//! takes the same path as a running one. Persistent data is never mounted below a pod's directory for longer than a container start: the
-//! runtime is given the volume's own path. Every recursive removal goes through [`remove_tree`].
+//! The desired state is the pod's spec. The actual state is on disk, below the pod's directory and in the records of [`csi`], so a
+//! restarted kubelet takes the same path as a running one. Every recursive removal goes through [`remove_tree`].
 
+mod api;
 mod atomic;
 mod claims;
 pub mod container;
+mod csi;
+mod deadline;
+mod host_mount;
 pub mod local_path;
+mod locks;
 mod manager;
 pub mod mount;
 mod ownership;
 pub mod payload;
 mod plugins;
+mod programs;
 mod remove;
 pub mod subpath;
 #[cfg(test)]
 mod testing;
+mod usage;
 mod walk;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
+use tokio_util::sync::CancellationToken;
+use tricorn_client::EventKind;
 
-pub use manager::VolumeManager;
+use crate::context::Context;
+use crate::pod::spec;
+
+pub use manager::{VolumeCount, VolumeManager};
 pub use remove::remove_tree;
+pub use usage::{VolumeUsage, directory_usage};
 
 /// A volume that is ready for containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,38 +72,15 @@ pub enum VolumeKind {
 /// A pod's volumes by name.
 pub type MountedVolumes = BTreeMap<String, MountedVolume>;
 
-/// Creates or refreshes the pod's volumes. A failure is also recorded as an event.
-pub async fn set_up(context: &crate::context::Context, pod: &Pod, addresses: &[String]) -> crate::Result<MountedVolumes> {
-    let warn = |reason: &str, message| {
-        context.recorder.event_about(crate::pod::spec::reference(pod, None), tricorn_client::EventKind::Warning, reason, message);
-    };
-    context.volumes.set_up(pod, &context.objects, &context.downward_values(addresses, pod), &warn).await
+/// Creates or refreshes the pod's volumes. A failure is also recorded as an event. The future may be dropped at any await.
+pub async fn set_up(context: &Context, pod: &Pod, addresses: &[String]) -> crate::Result<MountedVolumes> {
+    let warn = |reason: &str, message| context.recorder.event_about(spec::reference(pod, None), EventKind::Warning, reason, message);
+    manager::set_up(context, pod, &context.objects, &context.downward_values(addresses, pod), &warn).await
 }
 
-/// Registers CSI drivers, and unstages the volumes that no pod uses, until cancelled.
-pub async fn run(_context: std::sync::Arc<crate::context::Context>, _stop: tokio_util::sync::CancellationToken) {}
-
-/// What one of a pod's volumes uses.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct VolumeUsage {
-    /// The volume's name in the pod.
-    pub name: String,
-    /// Its PersistentVolumeClaim.
-    pub claim: Option<String>,
-    /// Whether it counts as the pod's ephemeral storage.
-    pub is_ephemeral_storage: bool,
-    /// Bytes in use.
-    pub used_bytes: u64,
-    /// Bytes that are free.
-    pub available_bytes: u64,
-    /// Its size, or that of its file system.
-    pub capacity_bytes: u64,
-    /// Inodes in use.
-    pub inodes_used: u64,
-    /// Inodes that are free.
-    pub inodes_free: u64,
-    /// All inodes.
-    pub inodes: u64,
+/// Registers CSI drivers, expands their volumes, and unstages those that no pod uses, until cancelled.
+pub async fn run(context: Arc<Context>, stop: CancellationToken) {
+    stop.run_until_cancelled(csi::run(&context)).await;
 }
 
 /// The pod with only those volumes that hold a service account token.
@@ -123,4 +113,15 @@ fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 /// Runs file system work whose duration depends on what a pod has stored, off the runtime's threads.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await?
+}
+
+/// The text of the event for a step that failed, such as `MountVolume.SetUp`. Clients match this format.
+fn step_failed(step: &str, volume: &str, cause: impl std::fmt::Display) -> String {
+    format!("{step} failed for volume \"{volume}\" : {cause}")
+}
+
+/// Turns an error of the operating system into the cause of an event.
+fn io_failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> String + use<> {
+    let failed = crate::Error::io(operation, path);
+    move |error| failed(error).to_string()
 }

@@ -1,7 +1,7 @@
 //! Which pod uses which PersistentVolume on this node. Each use is also recorded in the pod's directory, so that a restarted kubelet still
 //! enforces ReadWriteOncePod, and can restart containers without reading the claim again.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::host_mount::HostMount;
 use super::if_present;
 
 /// The directory of the records, below a pod's `volumes`.
@@ -20,11 +21,24 @@ pub(super) const DIRECTORY: &str = "persistent-volume-claims";
 pub(super) struct BoundVolume {
     /// The name of the PersistentVolume.
     pub name: String,
+    /// The volume's own path, or where a CSI driver publishes it. Empty for NFS.
     pub path: PathBuf,
     pub source: Source,
     pub read_only: bool,
     /// ReadWriteOncePod.
     pub exclusive: bool,
+    /// The supplemental group that the volume's annotation gives to its pods.
+    pub group: Option<i64>,
+}
+
+impl BoundVolume {
+    /// What containers get. `volumes_dir` is the pod's, and `name` is the volume's name in the pod.
+    pub fn mounted_path(&self, volumes_dir: &Path, name: &str) -> PathBuf {
+        match &self.source {
+            Source::Mount(mount) => volumes_dir.join(mount.directory_name()).join(name),
+            _ => self.path.clone(),
+        }
+    }
 }
 
 /// The type of a [`BoundVolume`].
@@ -35,6 +49,14 @@ pub(super) enum Source {
     HostPath(String),
     LocalDirectory,
     LocalBlock,
+    /// What the kubelet mounts in the pod's directory.
+    Mount(HostMount),
+    #[serde(rename_all = "camelCase")]
+    Csi {
+        driver: String,
+        handle: String,
+        is_block: bool,
+    },
 }
 
 struct Use {
@@ -85,6 +107,16 @@ impl Claims {
         self.0.lock().uses.get(&(pod_uid.to_owned(), name.to_owned())).filter(|found| found.ready).map(|found| found.volume.clone())
     }
 
+    /// The type of the volume behind a pod's claim, once it is reserved.
+    pub fn source(&self, pod_uid: &str, name: &str) -> Option<Source> {
+        self.0.lock().uses.get(&(pod_uid.to_owned(), name.to_owned())).map(|found| found.volume.source.clone())
+    }
+
+    /// The supplemental groups of a pod's volumes.
+    pub fn groups(&self, pod_uid: &str) -> BTreeSet<i64> {
+        self.0.lock().uses.iter().filter(|((uid, _), _)| uid == pod_uid).filter_map(|(_, found)| found.volume.group).collect()
+    }
+
     /// Reserves `volume` for a pod until [`Claims::release`]. Returns whether another pod has set it up already.
     pub fn reserve(&self, pod_uid: &str, name: &str, volume: &BoundVolume) -> Result<bool, String> {
         let mut state = self.0.lock();
@@ -97,7 +129,9 @@ impl Claims {
             return Err("volume uses the ReadWriteOncePod access mode and is already in use by another pod".into());
         }
         let is_shared = others.iter().any(|other| other.ready);
-        state.uses.insert((pod_uid.to_owned(), name.to_owned()), Use { volume: volume.clone(), ready: false });
+        let reserved =
+            state.uses.entry((pod_uid.to_owned(), name.to_owned())).or_insert_with(|| Use { volume: volume.clone(), ready: false });
+        reserved.volume.clone_from(volume);
         Ok(is_shared)
     }
 

@@ -1,12 +1,13 @@
 //! Turns a container's `volumeMounts` and `volumeDevices` into the runtime's mounts and devices.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::path::{Component, Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, VolumeMount};
 use tricorn_proto::cri;
 
-use super::{MountedVolume, MountedVolumes, VolumeKind, atomic, subpath};
+use super::{MountedVolume, MountedVolumes, VolumeKind, atomic, deadline, subpath};
 use crate::error::{Error, Result};
 use crate::pod::env;
 use crate::size_limit::SizeLimit;
@@ -14,7 +15,8 @@ use crate::size_limit::SizeLimit;
 /// Files that the kubelet or the runtime mounts into containers, beside the termination log.
 const IMPLICIT_FILES: [&str; 3] = ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
 
-/// The container's volume mounts. Bind mounts its subPaths below `pod_dir`, and creates the mount points that the runtime cannot.
+/// The container's volume mounts, except for images. Bind mounts its subPaths below `pod_dir`, and creates the mount points that the runtime
+/// cannot.
 pub fn mounts(
     container: &Container,
     volumes: &MountedVolumes,
@@ -24,6 +26,10 @@ pub fn mounts(
     let (mut mounts, mut targets) = (Vec::new(), BTreeMap::new());
     for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
         let volume = find(volumes, &mount.name, container, false)?;
+        if volume.kind == VolumeKind::Image {
+            targets.insert(normalize(&mount.mount_path), Target::Image);
+            continue;
+        }
         let mut source = volume.path.clone();
         if let Some(sub_path) = sub_path(mount, environment)? {
             source = subpath::mount_point(pod_dir, &container.name, index);
@@ -31,8 +37,8 @@ pub fn mounts(
                 let (name, container) = (&mount.name, &container.name);
                 tracing::warn!(pod_dir = %pod_dir.display(), container, volume = name, sub_path = %sub_path.display(), %error, "failed to mount a subPath");
                 // Other causes could tell the pod's owner what exists on the host.
-                let is_full = matches!(error.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded);
-                let cause = if is_full { format!(": {error}") } else { String::new() };
+                let is_harmless = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::TimedOut);
+                let cause = if is_harmless { format!(": {error}") } else { String::new() };
                 Error::Invalid(format!("failed to prepare subPath for volumeMount \"{name}\" of container \"{container}\"{cause}"))
             })?;
         }
@@ -47,14 +53,12 @@ pub fn mounts(
             } as i32,
             ..Default::default()
         });
-        // The runtime creates a missing hostPath as a directory.
-        let is_directory = source.is_dir() || !source.exists();
-        let projected = (is_directory && volume.kind == VolumeKind::Projected).then_some(source);
-        targets.insert(normalize(&mount.mount_path), Target { is_directory, projected });
+        let target = if volume.kind == VolumeKind::Projected { Target::Projected(source) } else { Target::Other(source) };
+        targets.insert(normalize(&mount.mount_path), target);
     }
     let devices = container.volume_devices.iter().flatten().map(|device| device.device_path.as_str());
     for file in IMPLICIT_FILES.into_iter().chain(container.termination_message_path.as_deref()).chain(devices) {
-        targets.entry(normalize(file)).or_insert(Target { is_directory: false, projected: None });
+        targets.entry(normalize(file)).or_insert(Target::File);
     }
     create_nested_mount_points(&targets)?;
     Ok(mounts)
@@ -101,20 +105,46 @@ pub fn sub_path(mount: &VolumeMount, environment: &BTreeMap<String, String>) -> 
 }
 
 /// What is mounted at a path in the container.
-struct Target {
-    is_directory: bool,
-    /// The host directory, if it holds projected files.
-    projected: Option<PathBuf>,
+enum Target {
+    File,
+    Image,
+    /// A path on the host, in a volume that the kubelet writes.
+    Projected(PathBuf),
+    /// Any other path on the host.
+    Other(PathBuf),
+}
+
+impl Target {
+    fn is_directory(&self) -> std::io::Result<bool> {
+        match self {
+            Self::File => Ok(false),
+            Self::Image => Ok(true),
+            Self::Projected(source) => Ok(source.is_dir()),
+            Self::Other(source) => {
+                let path = source.clone();
+                // The runtime creates a missing hostPath as a directory.
+                deadline::run_in_place(source, move || Ok(path.is_dir() || !path.exists()))
+            }
+        }
+    }
 }
 
 /// Creates a mount point for each mount whose closest enclosing mount is a projected volume.
 fn create_nested_mount_points(targets: &BTreeMap<PathBuf, Target>) -> Result<()> {
     for (path, target) in targets {
         let enclosing = path.ancestors().skip(1).find_map(|outer| Some((outer, targets.get(outer)?, path.strip_prefix(outer).ok()?)));
-        if let Some((outer, Target { projected: Some(directory), .. }, relative)) = enclosing {
-            atomic::create_mount_point(directory, relative, target.is_directory).map_err(|error| {
-                Error::Invalid(format!("failed to create the mount point {} in the volume at {}: {error}", path.display(), outer.display()))
-            })?;
+        if let Some((outer, Target::Projected(directory), relative)) = enclosing
+            && directory.is_dir()
+        {
+            target.is_directory().and_then(|is_directory| atomic::create_mount_point(directory, relative, is_directory)).map_err(
+                |error| {
+                    Error::Invalid(format!(
+                        "failed to create the mount point {} in the volume at {}: {error}",
+                        path.display(),
+                        outer.display()
+                    ))
+                },
+            )?;
         }
     }
     Ok(())
@@ -152,11 +182,17 @@ mod tests {
                 MountedVolume { path: directory.path().join(name), kind, read_only: kind == VolumeKind::Projected, selinux_relabel: false },
             )
         };
-        let volumes: MountedVolumes =
-            [volume("etc", VolumeKind::Projected), volume("run", VolumeKind::Projected), volume("data", VolumeKind::Filesystem)].into();
+        let kinds = [
+            ("etc", VolumeKind::Projected),
+            ("run", VolumeKind::Projected),
+            ("data", VolumeKind::Filesystem),
+            ("image", VolumeKind::Image),
+        ];
+        let volumes: MountedVolumes = kinds.map(|(name, kind)| volume(name, kind)).into();
         let container = json!({"name": "c", "volumeMounts": [
             {"name": "data", "mountPath": "/etc/./cache/"},
             {"name": "etc", "mountPath": "etc"},
+            {"name": "image", "mountPath": "/etc/image", "subPath": "in/the/image"},
             {"name": "data", "mountPath": "/etc/cache/enclosed-by-a-writable-volume"},
             {"name": "data", "mountPath": "/etc/../etcetera"},
             {"name": "data", "mountPath": "/etc/one-file", "subPathExpr": "$(FILE)"},
@@ -168,7 +204,7 @@ mod tests {
 
         assert_eq!(mounts.iter().map(|mount| mount.readonly).collect::<Vec<_>>(), [false, true, false, false, false, true, false]);
         let etc = &volumes["etc"].path;
-        assert_eq!(names(etc), ["cache", "hostname", "hosts", "key", "one-file", "resolv.conf"]);
+        assert_eq!(names(etc), ["cache", "hostname", "hosts", "image", "key", "one-file", "resolv.conf"]);
         assert!(etc.join("one-file").is_file() && names(&etc.join("cache")).is_empty());
         assert!(volumes["run"].path.join("kubernetes.io/serviceaccount").is_dir());
         assert_eq!(names(&volumes["data"].path), ["key"]);

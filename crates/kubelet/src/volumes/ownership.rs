@@ -1,7 +1,7 @@
 //! `fsGroup`: gives a volume's files to the pod's group.
 
 use std::fs::{File, Metadata, Permissions};
-use std::io;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
@@ -37,9 +37,22 @@ impl FsGroup {
         if self.only_on_root_mismatch && self.matches(&metadata) {
             return Ok(());
         }
-        walk(&root, |entry| entry.opened.map_or(Ok(()), |(file, metadata)| self.change(file, metadata)))?;
+        let mut refused = 0_u64;
+        // A file server may refuse to change a file, even for root. As upstream, that does not keep the pod from starting.
+        let mut change = |file: &File, metadata: &Metadata| match self.change(file, metadata) {
+            Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::Unsupported) => {
+                refused += 1;
+                Ok(())
+            }
+            changed => changed,
+        };
+        walk(&root, |entry| entry.opened.map_or(Ok(()), |(file, metadata)| change(file, metadata)))?;
         // The root goes last, so that OnRootMismatch repeats a walk that was interrupted.
-        self.change(&root, &metadata)
+        change(&root, &metadata)?;
+        if refused > 0 {
+            tracing::warn!(volume = %volume.display(), files = refused, "the file system refused to apply fsGroup to some files");
+        }
+        Ok(())
     }
 
     fn matches(self, metadata: &Metadata) -> bool {

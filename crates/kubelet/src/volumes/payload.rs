@@ -106,7 +106,7 @@ impl Projector<'_> {
             None if optional == Some(true) => Data::new(),
             None => return Err(format!("configmap \"{name}\" not found")),
         };
-        select(data, items, optional, mode, "configmap", out)
+        select(data, items, optional, mode, "configmap references non-existent config key", out)
     }
 
     async fn secret(
@@ -122,7 +122,7 @@ impl Projector<'_> {
             None if optional == Some(true) => Data::new(),
             None => return Err(format!("secret \"{name}\" not found")),
         };
-        select(data, items, optional, mode, "secret", out)
+        select(data, items, optional, mode, "references non-existent secret key", out)
     }
 
     fn downward<'f>(&self, items: impl Iterator<Item = &'f DownwardAPIVolumeFile>, mode: i32, out: &mut Payload<'_>) -> Result<(), String> {
@@ -193,7 +193,7 @@ fn select(
     items: Option<&[KeyToPath]>,
     optional: Option<bool>,
     mode: i32,
-    kind: &str,
+    missing_key: &str,
     out: &mut Payload<'_>,
 ) -> Result<(), String> {
     match items.filter(|items| !items.is_empty()) {
@@ -206,7 +206,7 @@ fn select(
                         out.add(item.path.clone(), file)?;
                     }
                     None if optional == Some(true) => {}
-                    None => return Err(format!("{kind} references non-existent config key: {}", item.key)),
+                    None => return Err(format!("{missing_key}: {}", item.key)),
                 }
             }
         }

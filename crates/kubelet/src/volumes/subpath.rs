@@ -14,9 +14,9 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat, openat2};
 use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, fchmod, fstat, mkdirat};
 
-use super::if_present;
-use super::mount::unmount;
+use super::mount::{remove_mount_point, unmount};
 use super::walk::path_of;
+use super::{deadline, if_present};
 
 /// The directory of the bind mounts, in a pod's directory.
 const DIRECTORY: &str = "volume-subpaths";
@@ -29,13 +29,18 @@ pub(super) fn mount_point(pod_dir: &Path, container: &str, index: usize) -> Path
 /// Bind mounts `path` of a volume at `target`, replacing the mount of an earlier start. Missing directories of `path` are created. As
 /// upstream, mounts below it are left out. Fails if `path` leads out of the volume.
 pub(super) fn bind(volume: &Path, path: &Path, target: &Path) -> io::Result<()> {
-    let found = find(volume, path)?;
+    let (owned_volume, path) = (volume.to_owned(), path.to_owned());
+    let (found, is_directory) = deadline::run_in_place(volume, move || {
+        let found = find(&owned_volume, &path)?;
+        let is_directory = found.metadata()?.is_dir();
+        Ok((found, is_directory))
+    })?;
     clear(target)?;
     if let Some(parent) = target.parent() {
         // The directories above it in the volume may be closed to the host's users, so these are too.
         DirBuilder::new().recursive(true).mode(0o750).create(parent)?;
     }
-    if found.metadata()?.is_dir() {
+    if is_directory {
         std::fs::create_dir(target)?;
     } else {
         File::create_new(target)?;
@@ -103,13 +108,9 @@ fn clear_all(directory: &Path, clear: impl Fn(&Path) -> io::Result<()>) -> io::R
     std::fs::remove_dir(directory)
 }
 
-/// Unmounts and removes a mount point, but never its contents: they may be a volume's data.
 fn clear(target: &Path) -> io::Result<()> {
     unmount(target)?;
-    match if_present(std::fs::remove_dir(target)) {
-        Err(error) if error.kind() == ErrorKind::NotADirectory => std::fs::remove_file(target),
-        removed => removed.map(drop),
-    }
+    remove_mount_point(target)
 }
 
 #[cfg(test)]

@@ -1,14 +1,24 @@
 //! Helpers for the volume tests.
 #![allow(clippy::unwrap_used)]
 
+mod api;
+
+use std::ffi::OsStr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::Duration;
 
+use k8s_openapi::api::core::v1::Pod;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::mount::unmount_below;
+use super::mount::{mount_tmpfs, unmount_below};
+use super::programs::{Exit, Programs};
+
+pub use api::FakeApi;
 
 const NONE: Option<&str> = None;
 
@@ -63,4 +73,52 @@ pub fn names(directory: &Path) -> Vec<String> {
 pub fn mode_and_group(path: impl AsRef<Path>) -> (u32, u32) {
     let metadata = std::fs::metadata(path).unwrap();
     (metadata.mode() & 0o7777, metadata.gid())
+}
+
+/// Waits until a condition holds.
+pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+    let holds = async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    assert!(tokio::time::timeout(Duration::from_secs(20), holds).await.is_ok(), "timed out waiting until {what}");
+}
+
+/// A pod that mounts all of its volumes.
+pub fn pod(uid: &str, volumes: &Value, security_context: &Value) -> Pod {
+    let mounts: Vec<_> = volumes.as_array().unwrap().iter().map(|volume| json!({"name": volume["name"], "mountPath": "/m"})).collect();
+    let spec = json!({"containers": [{"name": "c", "volumeMounts": mounts}], "volumes": volumes, "securityContext": security_context});
+    serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": uid}, "spec": spec})).unwrap()
+}
+
+/// A pod whose volume `data` is the claim `claim`.
+pub fn pod_with_claim(uid: &str, fs_group: Option<u32>) -> Pod {
+    pod(uid, &json!([{"name": "data", "persistentVolumeClaim": {"claimName": "claim"}}]), &json!({"fsGroup": fs_group}))
+}
+
+/// Records calls instead of running programs. Its `mount` mounts a tmpfs.
+#[derive(Default)]
+pub struct FakePrograms {
+    /// The exit code and output of `blkid`.
+    pub blkid: (i32, &'static str),
+    pub missing: &'static str,
+    pub calls: Mutex<Vec<Vec<String>>>,
+}
+
+#[async_trait::async_trait]
+impl Programs for FakePrograms {
+    fn is_installed(&self, name: &str) -> bool {
+        name != self.missing
+    }
+
+    async fn run(&self, name: &str, arguments: &[&OsStr], _timeout: Duration) -> Result<Exit, String> {
+        let words = [name].into_iter().chain(arguments.iter().map(|argument| argument.to_str().unwrap()));
+        self.calls.lock().push(words.map(str::to_owned).collect());
+        if name == "mount" {
+            mount_tmpfs(Path::new(arguments.last().unwrap()), None).unwrap();
+        }
+        let (code, output) = if name == "blkid" { self.blkid } else { (0, "") };
+        Ok(Exit { code: Some(code), output: output.into(), errors: String::new() })
+    }
 }

@@ -8,8 +8,7 @@ use std::path::{Path, PathBuf};
 use k8s_openapi::api::core::v1::HostPathVolumeSource;
 
 use super::{Plugin, SetUp, set_up_failed};
-use crate::error::Error;
-use crate::volumes::{MountedVolume, VolumeKind, set_mode};
+use crate::volumes::{MountedVolume, VolumeKind, io_failed, set_mode};
 
 pub(super) struct HostPath<'a>(pub &'a HostPathVolumeSource);
 
@@ -19,7 +18,7 @@ impl Plugin for HostPath<'_> {
         "kubernetes.io~host-path"
     }
 
-    async fn set_up(&self, request: &mut SetUp<'_>) -> Result<MountedVolume, String> {
+    async fn set_up(&self, request: &SetUp<'_>) -> Result<MountedVolume, String> {
         let path = PathBuf::from(&self.0.path);
         check(&path, self.0.type_.as_deref().unwrap_or_default()).map_err(|cause| set_up_failed(&request.volume.name, cause))?;
         Ok(MountedVolume { path, kind: VolumeKind::Filesystem, read_only: false, selinux_relabel: false })
@@ -38,7 +37,7 @@ pub(super) fn check(path: &Path, kind: &str) -> Result<(), String> {
         other => return Err(format!("unknown hostPath type {other}")),
     };
     if !path.exists() {
-        create(path, kind).map_err(|error| Error::io("create", path)(error).to_string())?;
+        create(path, kind).map_err(io_failed("create", path))?;
     }
     if path.metadata().is_ok_and(|found| matches(&found.file_type())) {
         Ok(())

@@ -4,9 +4,8 @@ use std::io;
 use std::path::Path;
 
 use super::{FAILED_MOUNT, Plugin, SetUp, set_up_failed};
-use crate::error::Error;
 use crate::volumes::ownership::FsGroup;
-use crate::volumes::{MountedVolume, VolumeKind, atomic, mount, payload, set_mode};
+use crate::volumes::{MountedVolume, VolumeKind, atomic, io_failed, mount, payload, set_mode};
 
 pub(super) struct Projected {
     directory_name: &'static str,
@@ -39,13 +38,13 @@ impl Plugin for Projected {
         self.directory_name
     }
 
-    async fn set_up(&self, request: &mut SetUp<'_>) -> Result<MountedVolume, String> {
+    async fn set_up(&self, request: &SetUp<'_>) -> Result<MountedVolume, String> {
         let path = request.directory.clone();
         let had_files = atomic::is_written(&path);
         let group = FsGroup::of(request.pod).map(|group| group.gid);
-        let files = payload::files(request.pod, request.volume, request.objects, request.downward_values, request.size_limit).await;
-        let written =
-            files.and_then(|files| self.write(&path, &files, group).map_err(|error| Error::io("write", &path)(error).to_string()));
+        let mut size_limit = request.size_limit.lock().await;
+        let files = payload::files(request.pod, request.volume, request.objects, request.downward_values, &mut size_limit).await;
+        let written = files.and_then(|files| self.write(&path, &files, group).map_err(io_failed("write", &path)));
         match written.map_err(|cause| set_up_failed(&request.volume.name, cause)) {
             Ok(()) => {}
             // Containers can go on, and restart, with the old files.
@@ -53,6 +52,6 @@ impl Plugin for Projected {
             Err(message) => return Err(message),
         }
         // Read-only, because the kubelet writes here as root and must not meet links that a container has made.
-        Ok(MountedVolume { path, kind: VolumeKind::Projected, read_only: true, selinux_relabel: false })
+        Ok(MountedVolume { path, kind: VolumeKind::Projected, read_only: true, selinux_relabel: true })
     }
 }
