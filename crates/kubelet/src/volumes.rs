@@ -11,6 +11,7 @@ pub mod container;
 mod csi;
 mod deadline;
 mod host_mount;
+pub(crate) mod inotify;
 pub mod local_path;
 mod locks;
 mod manager;

@@ -9,7 +9,6 @@ use k8s_openapi::api::core::v1::{
 use super::atomic::{File, Files};
 use super::ownership::FsGroup;
 use crate::pod::env::{self, DownwardValues};
-use crate::pod::{resources, spec};
 use crate::size_limit::SizeLimit;
 
 const DEFAULT_MODE: i32 = 0o644;
@@ -130,18 +129,7 @@ impl Projector<'_> {
             let text = if let Some(reference) = &item.field_ref {
                 env::field(self.pod, &reference.field_path, self.downward_values)?
             } else if let Some(reference) = &item.resource_field_ref {
-                let name = reference.container_name.as_deref().unwrap_or_default();
-                let pod_containers = spec::all_containers(self.pod);
-                let pod_container = pod_containers
-                    .iter()
-                    .find(|pod_container| pod_container.container.name == name)
-                    .ok_or_else(|| format!("container {name} not found"))?;
-                env::resource(
-                    &pod_container.container,
-                    &reference.resource,
-                    reference.divisor.as_ref().map(resources::milli),
-                    self.downward_values,
-                )?
+                env::resource_field(self.pod, None, reference, self.downward_values)?
             } else {
                 continue;
             };

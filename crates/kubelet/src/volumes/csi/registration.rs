@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,8 +10,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::CSIDriver;
 use kube::ResourceExt;
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
-use tokio::io::unix::AsyncFd;
+use nix::sys::inotify::AddWatchFlags;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tricorn_net::Backoff;
@@ -23,6 +21,7 @@ use super::driver::{Driver, QUERY_TIMEOUT, call};
 use super::layout::create_directory;
 use super::registry::Registered;
 use crate::context::Context;
+use crate::volumes::inotify::DirectoryWatcher;
 use crate::volumes::{api, if_present};
 
 /// A socket exists a moment before its server listens, so the first retry is quick.
@@ -42,12 +41,14 @@ type Identity = (u64, i64, i64);
 /// Keeps the registry equal to the directory.
 pub async fn run(context: &Arc<Context>) {
     let (csi, directory) = (&context.volumes.csi, context.volumes.csi.layout.registry());
-    let watcher = Watcher::new().inspect_err(|error| tracing::warn!(%error, "failed to start inotify; polling for CSI drivers")).ok();
+    let watcher =
+        DirectoryWatcher::new().inspect_err(|error| tracing::warn!(%error, "failed to start inotify; polling for CSI drivers")).ok();
+    let events = AddWatchFlags::IN_CREATE | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE | AddWatchFlags::IN_DELETE_SELF;
     let mut tasks: BTreeMap<PathBuf, (Identity, AbortOnDropHandle<()>)> = BTreeMap::new();
     let (mut is_first, mut warned) = (true, false);
     loop {
         let mut is_watched = watcher.is_some();
-        let listed = list_sockets(&directory, |directory| is_watched &= watcher.as_ref().is_some_and(|it| it.get_ref().add(directory)));
+        let listed = list_sockets(&directory, |directory| is_watched &= watcher.as_ref().is_some_and(|it| it.add(directory, events)));
         match &listed {
             Ok(sockets) => {
                 if std::mem::take(&mut is_first) {
@@ -71,38 +72,8 @@ pub async fn run(context: &Arc<Context>) {
         }
         warned = listed.is_err();
         match watcher.as_ref().filter(|_| is_watched && listed.is_ok()) {
-            Some(watcher) => Watcher::changed(watcher).await,
+            Some(watcher) => watcher.changed().await,
             None => tokio::time::sleep(POLL_INTERVAL).await,
-        }
-    }
-}
-
-struct Watcher(Inotify);
-
-impl AsRawFd for Watcher {
-    fn as_raw_fd(&self) -> RawFd {
-        self.0.as_fd().as_raw_fd()
-    }
-}
-
-impl Watcher {
-    fn new() -> io::Result<AsyncFd<Self>> {
-        AsyncFd::new(Self(Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?))
-    }
-
-    /// Returns whether the directory is watched now.
-    fn add(&self, directory: &Path) -> bool {
-        let flags = AddWatchFlags::IN_CREATE | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE | AddWatchFlags::IN_DELETE_SELF;
-        self.0.add_watch(directory, flags).is_ok()
-    }
-
-    async fn changed(watcher: &AsyncFd<Self>) {
-        match watcher.readable().await {
-            Ok(mut ready) => {
-                while watcher.get_ref().0.read_events().is_ok() {}
-                ready.clear_ready();
-            }
-            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -118,7 +89,7 @@ fn list_sockets(root: &Path, mut watch: impl FnMut(&Path)) -> io::Result<BTreeMa
             match if_present(entry.metadata())?.filter(|_| !entry.file_name().as_encoded_bytes().starts_with(b".")) {
                 Some(found) if found.is_dir() => pending.push(entry.path()),
                 Some(found) if found.file_type().is_socket() => {
-                    drop(sockets.insert(entry.path(), (found.ino(), found.mtime(), found.mtime_nsec())))
+                    sockets.insert(entry.path(), (found.ino(), found.mtime(), found.mtime_nsec()));
                 }
                 _ => {}
             }
