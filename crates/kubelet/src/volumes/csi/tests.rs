@@ -139,7 +139,8 @@ async fn a_volume_is_staged_once_when_attached_and_is_in_use_until_unstaged() {
 
     assert_eq!(mounted.path, host.config.kubelet_dir.join("pods/first/volumes/kubernetes.io~csi/pv/mount"));
     assert_eq!((read(mounted.path.join("row")), mode_and_group(mounted.path.join("row")).1), ("kept".into(), 7));
-    let (staged, published) = (host.driver.state.lock().staged.clone(), host.driver.state.lock().published.clone());
+    let staged = host.driver.state.lock().staged.clone();
+    let published = host.driver.state.lock().published.clone();
     assert!(
         staged.staging_target_path.ends_with(
             "plugins/kubernetes.io/csi/fake.csi.test/c2a116aa910d147bd5bdacc2f1cc4430148955f450654ed756e9c93de1b1e1d2/globalmount"

@@ -46,8 +46,7 @@ impl EmptyDir<'_> {
             "" => Medium::Disk,
             "Memory" => {
                 let allocatable = request.context.resources.allocatable().get("memory").map(resources::whole);
-                let limits =
-                    [allocatable, resources::pod_limits(request.pod).memory_bytes, self.0.size_limit.as_ref().map(resources::whole)];
+                let limits = [allocatable, resources::pod_limit(request.pod, "memory"), self.0.size_limit.as_ref().map(resources::whole)];
                 Medium::Memory { size_bytes: limits.into_iter().flatten().filter(|bytes| *bytes > 0).min() }
             }
             other => Medium::HugePages { page_bytes: page_bytes(other, request.pod)? },
@@ -70,8 +69,7 @@ fn make(path: &Path, medium: &Medium, group: Option<FsGroup>) -> io::Result<()> 
 /// The page size of the medium `HugePages` or `HugePages-SIZE`. It must be one that the pod requests.
 fn page_bytes(medium: &str, pod: &Pod) -> Result<i64, String> {
     let parse = |size: &str| size.parse::<tricorn_meta::Quantity>().ok().map(tricorn_meta::Quantity::value);
-    let of_containers = pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
-    let requirements = of_containers.flat_map(|container| &container.resources).chain(pod.spec.iter().flat_map(|spec| &spec.resources));
+    let requirements = resources::containers(pod).flat_map(|container| &container.resources).chain(resources::pod_level(pod));
     let names = requirements.flat_map(|it| it.requests.iter().chain(&it.limits)).flat_map(|list| list.keys());
     let mut sizes: BTreeSet<i64> = names.filter_map(|name| parse(name.strip_prefix("hugepages-")?)).collect();
     match medium.strip_prefix("HugePages-").and_then(parse) {
