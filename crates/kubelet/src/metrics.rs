@@ -1,8 +1,19 @@
-//! The kubelet's own metrics, under upstream's names.
+//! The kubelet's metrics, under upstream's names. Events are counted as they happen. All else is measured when a client asks.
+
+mod api_client;
+pub mod cadvisor;
+mod exposition;
+pub mod kubelet;
+mod operations;
+pub mod probes;
+pub mod resource;
 
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
+
+pub use api_client::measured_client;
+pub use operations::record;
 
 /// Something that is counted or timed.
 #[derive(Debug, Clone, Copy)]
@@ -29,7 +40,6 @@ pub enum Event<'a> {
     ContainerTerminated(&'static str, i32, &'a str),
     /// An attempt to create a sandbox for the pod, and whether it succeeded.
     SandboxStarted(&'a Pod, bool),
+    /// A pod was evicted because of this signal.
+    Evicted(&'static str),
 }
-
-/// Records an event in the process's metrics.
-pub fn record(_event: Event<'_>) {}

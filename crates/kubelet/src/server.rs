@@ -3,10 +3,12 @@
 //! This file accepts connections. `routes` lists the endpoints.
 
 mod auth;
+mod configz;
 mod container_logs;
 mod error;
 mod local_volumes;
 mod metrics;
+mod node_logs;
 mod routes;
 mod state;
 mod stream;

@@ -91,6 +91,8 @@ fn subresources(path: &str) -> &'static [&'static str] {
         Some("stats") => &["stats"],
         Some("metrics") => &["metrics"],
         Some("logs") => &["log"],
+        Some("checkpoint") => &["checkpoint"],
+        Some("configz") => &["configz", "proxy"],
         Some("healthz") => &["healthz", "proxy"],
         Some("pods" | "runningpods") => &["pods", "proxy"],
         _ => &["proxy"],

@@ -10,8 +10,9 @@ use tower::ServiceExt;
 
 use super::auth::{self, Subject};
 use super::error::HttpError;
-use super::{ServerState, container_logs, local_volumes, metrics, stream, tunnel};
-use crate::pod_manager;
+use super::{ServerState, configz, container_logs, local_volumes, metrics, node_logs, stream, tunnel};
+use crate::pod::worker::WorkerHandle;
+use crate::stats;
 
 /// The router behind its authorization check.
 #[derive(Clone)]
@@ -29,11 +30,17 @@ impl Routes {
             .route("/healthz/ping", get("ok"))
             .route("/healthz/syncloop", get("ok"))
             .route("/pods", get(pod_list))
-            .route("/runningpods", get(pod_list))
+            .route("/runningpods", get(running_pod_list))
+            .route("/configz", get(configz::get))
+            .route("/logs", get(node_logs::get))
+            .route("/logs/{*path}", get(node_logs::get))
             .route("/containerLogs/{namespace}/{pod}/{container}", get(container_logs::get))
             .route("/stats/summary", get(metrics::summary))
             .route("/metrics", get(metrics::kubelet))
+            .route("/metrics/cadvisor", get(metrics::cadvisor))
+            .route("/metrics/probes", get(metrics::probes))
             .route("/metrics/resource", get(metrics::resource))
+            .route("/metrics/slis", get(metrics::health_checks))
             .route("/exec/{namespace}/{pod}/{container}", exec.clone())
             .route("/exec/{namespace}/{pod}/{uid}/{container}", exec)
             .route("/attach/{namespace}/{pod}/{container}", attach.clone())
@@ -42,7 +49,7 @@ impl Routes {
             .route("/portForward/{namespace}/{pod}/{uid}", port_forward)
             .route("/tunnel/{namespace}/{pod}/{port}", post(tunnel::open))
             .route("/localVolumes/{name}", put(local_volumes::create).delete(local_volumes::delete));
-        for prefix in ["/run", "/checkpoint", "/configz", "/logs", "/debug"] {
+        for prefix in ["/run", "/checkpoint", "/debug"] {
             router = router.route(prefix, any(not_implemented)).route(&format!("{prefix}/{{*rest}}"), any(not_implemented));
         }
         Self { router: router.fallback(not_found).method_not_allowed_fallback(not_found).with_state(state.clone()), state }
@@ -67,7 +74,19 @@ fn trim_slashes(uri: &mut Uri) {
 }
 
 async fn pod_list(State(state): State<ServerState>) -> Json<Value> {
-    Json(json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": pod_manager::list(&state.pods)}))
+    list_where(&state, |worker| !worker.is_removed())
+}
+
+async fn running_pod_list(State(state): State<ServerState>) -> Json<Value> {
+    list_where(&state, |worker| {
+        let observed = worker.observed();
+        observed.sandboxes.iter().any(|sandbox| sandbox.ready) || observed.containers.iter().any(|instance| instance.running())
+    })
+}
+
+fn list_where(state: &ServerState, is_listed: fn(&WorkerHandle) -> bool) -> Json<Value> {
+    let pods: Vec<_> = stats::workers(&state.context).iter().filter(|worker| is_listed(worker)).map(|worker| worker.local_pod()).collect();
+    Json(json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": pods}))
 }
 
 async fn not_implemented(uri: Uri) -> HttpError {
@@ -96,6 +115,8 @@ mod tests {
     async fn every_path_is_routed_and_needs_authorization() {
         let root = tempfile::tempdir().unwrap();
         let routes = routes(root.path());
+        std::fs::create_dir_all(root.path().join("logs")).unwrap();
+        std::fs::write(root.path().join("logs/a b"), "text").unwrap();
         let send = async |user: Option<&str>, method: &str, path: &str| {
             let peer = user.map(|name| Subject { name: name.into(), groups: Vec::new() });
             let response = routes.clone().handle(peer, Request::builder().method(method).uri(path).body(Body::empty()).unwrap()).await;
@@ -105,9 +126,16 @@ mod tests {
             ("GET", "/healthz", 200, "ok"),
             ("GET", "/runningpods/", 200, "PodList"),
             ("GET", "/metrics", 200, "kubelet_node_name{node=\"w1\"} 1\n"),
-            ("GET", "/metrics/resource", 500, "list container stats"),
-            ("GET", "/stats/summary?only_cpu_and_memory", 500, "list container stats"),
-            ("GET", "/containerLogs/n/p/c?follow=true", 404, "pod \"p\" not found in namespace \"n\""),
+            ("GET", "/metrics", 200, "kubelet_evictions{eviction_signal=\"pid.available\"} 0\n"),
+            ("GET", "/metrics/resource", 200, "\nnode_cpu_usage_seconds_total "),
+            ("GET", "/metrics/cadvisor", 200, "\nmachine_cpu_cores "),
+            ("GET", "/metrics/probes", 200, "process_start_time_seconds"),
+            ("GET", "/metrics/slis", 200, "kubernetes_healthcheck{name=\"ping\",type=\"healthz\"} 1\n"),
+            ("GET", "/stats/summary?only_cpu_and_memory=true", 200, "usageNanoCores"),
+            ("GET", "/stats/summary", 200, "inodesFree"),
+            ("GET", "/configz", 200, "\"memory.available\":\"100Mi\""),
+            ("GET", "/containerLogs/n/p/c?tailLines=-1", 400, "tailLines"),
+            ("GET", "/containerLogs/n/p/c?follow=true", 404, "pod \"p\" does not exist"),
             ("POST", "/exec/n/p/c?command=sh&command=-c&tty", 404, "pod does not exist: n/p"),
             ("GET", "/attach/n/p/uid/c", 404, "pod does not exist: n/p"),
             ("POST", "/portForward/n/p", 404, "pod does not exist: n/p"),
@@ -115,7 +143,10 @@ mod tests {
             ("POST", "/tunnel/n/p/80", 502, "is not running on node w1"),
             ("POST", "/tunnel/n/p/http", 400, "is not a port"),
             ("PUT", "/localVolumes/other", 400, "not the name of a local-path volume"),
-            ("GET", "/logs/", 501, "not implemented"),
+            ("GET", "/logs/", 200, "<a href=\"a%20b\">a b</a>"),
+            ("GET", "/logs/a%20b", 200, "text"),
+            ("GET", "/logs/../pods", 404, "404 page not found"),
+            ("GET", "/logs/?query=kubelet", 501, "journalctl"),
             ("POST", "/run/n/p/c", 501, "not implemented"),
             ("DELETE", "/pods", 404, "404 page not found"),
             ("GET", "/other", 404, "404 page not found"),

@@ -1,0 +1,227 @@
+//! The disk space and inodes that pods use: writable layers, logs and volumes.
+
+use std::collections::HashSet;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use futures::StreamExt;
+use k8s_openapi::api::core::v1::{Pod, Volume};
+use k8s_openapi::jiff::Timestamp;
+use procfs_core::process::MountInfo;
+use tokio::sync::OnceCell;
+use tricorn_proto::cri;
+
+use super::cache::Cache;
+pub use super::cache::Freshness;
+use crate::context::Context;
+use crate::pod::observed::Observed;
+use crate::pod::spec;
+use crate::volumes::{self, VolumeUsage};
+
+/// How many pods are measured at once.
+const CONCURRENT_PODS: usize = 4;
+
+/// The cached measurements.
+#[derive(Debug, Default)]
+pub(super) struct Disks {
+    local: Cache<LocalUsage>,
+    external: Cache<ExternalUsage>,
+    runtime_directories: OnceCell<RuntimeDirectories>,
+}
+
+impl Disks {
+    pub fn retain(&self, uids: &HashSet<String>) {
+        self.local.retain(uids);
+        self.external.retain(uids);
+    }
+}
+
+/// What some files use.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Used {
+    /// Disk space.
+    pub bytes: u64,
+    /// Inodes.
+    pub inodes: u64,
+}
+
+impl std::iter::Sum for Used {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), |sum, one| Self { bytes: sum.bytes + one.bytes, inodes: sum.inodes + one.inodes })
+    }
+}
+
+/// What a container uses, apart from its volumes.
+#[derive(Debug, Clone, Default)]
+pub struct ContainerDisk {
+    /// Its name in the pod.
+    pub name: String,
+    /// The writable layer of its running instance.
+    pub layer: Used,
+    /// The logs of all its instances.
+    pub logs: Used,
+}
+
+/// What a pod uses on the node's own disks.
+#[derive(Debug, Clone, Default)]
+pub struct LocalUsage {
+    /// When it was measured.
+    pub time: Timestamp,
+    /// Its containers.
+    pub containers: Vec<ContainerDisk>,
+    /// The volumes that live and end with the pod.
+    pub volumes: Vec<VolumeUsage>,
+}
+
+impl LocalUsage {
+    /// What is on the runtime's file system.
+    pub fn layers(&self) -> Used {
+        self.containers.iter().map(|container| container.layer).sum()
+    }
+
+    /// What is on the kubelet's file system.
+    pub fn logs_and_volumes(&self) -> Used {
+        let volumes = self.volumes.iter().filter(|volume| volume.is_ephemeral_storage);
+        let volumes = volumes.map(|volume| Used { bytes: volume.used_bytes, inodes: volume.inodes_used });
+        self.containers.iter().map(|container| container.logs).chain(volumes).sum()
+    }
+
+    /// The pod's ephemeral storage.
+    pub fn total(&self) -> Used {
+        [self.layers(), self.logs_and_volumes()].into_iter().sum()
+    }
+}
+
+/// The other volumes of a pod, such as claims. They may be on a server that does not answer.
+#[derive(Debug, Clone, Default)]
+pub struct ExternalUsage {
+    /// When they were measured.
+    pub time: Timestamp,
+    /// The volumes.
+    pub volumes: Vec<VolumeUsage>,
+}
+
+/// Where the runtime keeps its data.
+#[derive(Debug, Clone)]
+pub struct RuntimeDirectories {
+    /// The images.
+    pub images: PathBuf,
+    /// The writable layers.
+    pub containers: PathBuf,
+}
+
+/// Asks the runtime once. `None` while it does not answer.
+pub async fn runtime_directories(context: &Context) -> Option<&RuntimeDirectories> {
+    let ask = async || {
+        let info = context.cri.image_fs_info("the node", cri::ImageFsInfoRequest::default()).await.map_err(drop)?;
+        let first = |all: &[cri::FilesystemUsage]| Some(PathBuf::from(&all.first()?.fs_id.as_ref()?.mountpoint));
+        let images = first(&info.image_filesystems).ok_or(())?;
+        Ok::<_, ()>(RuntimeDirectories { containers: first(&info.container_filesystems).unwrap_or_else(|| images.clone()), images })
+    };
+    context.stats.disks.runtime_directories.get_or_try_init(ask).await.ok()
+}
+
+/// What the images use, as the runtime last measured it.
+pub async fn images_usage(context: &Context) -> Option<Used> {
+    context.cri.image_fs_info("the node", cri::ImageFsInfoRequest::default()).await.ok()?.image_filesystems.first().map(reported)
+}
+
+/// The local usage of each pod, in order.
+pub async fn local(context: &Arc<Context>, pods: Vec<(Arc<Pod>, Arc<Observed>)>, freshness: Freshness) -> Vec<Option<Arc<LocalUsage>>> {
+    let mut measurements = Vec::new();
+    for (pod, observed) in pods {
+        measurements.push(async move {
+            context.stats.disks.local.get(spec::uid(&pod), freshness, measure_local(context.clone(), pod.clone(), observed)).await
+        });
+    }
+    futures::stream::iter(measurements).buffered(CONCURRENT_PODS).collect().await
+}
+
+/// The usage of each pod's other volumes, in order.
+pub async fn external(context: &Arc<Context>, pods: Vec<Arc<Pod>>, freshness: Freshness) -> Vec<Option<Arc<ExternalUsage>>> {
+    let mut measurements = Vec::new();
+    for pod in pods {
+        let (uid, owned) = (spec::uid(&pod).to_owned(), context.clone());
+        let measure = async move { ExternalUsage { volumes: measure_volumes(&owned, &pod, false).await, time: Timestamp::now() } };
+        measurements.push(async move { context.stats.disks.external.get(&uid, freshness, measure).await });
+    }
+    futures::stream::iter(measurements).buffered(CONCURRENT_PODS).collect().await
+}
+
+fn is_local(volume: &Volume) -> bool {
+    let Volume { empty_dir, config_map, secret, downward_api, projected, .. } = volume;
+    empty_dir.is_some() || config_map.is_some() || secret.is_some() || downward_api.is_some() || projected.is_some()
+}
+
+async fn measure_volumes(context: &Context, pod: &Pod, local: bool) -> Vec<VolumeUsage> {
+    let all = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let wanted: Vec<Volume> = all.filter(|volume| is_local(volume) == local).cloned().collect();
+    if wanted.is_empty() {
+        return Vec::new();
+    }
+    let mut pod = pod.clone();
+    pod.spec.get_or_insert_default().volumes = Some(wanted);
+    context.volumes.usage(&pod).await
+}
+
+async fn measure_local(context: Arc<Context>, pod: Arc<Pod>, observed: Arc<Observed>) -> LocalUsage {
+    let logs = context.config.pod_log_dir(spec::namespace(&pod), spec::name(&pod), spec::uid(&pod));
+    let mut containers = Vec::new();
+    for (mut container, unmeasured_id) in super::blocking(&context, move |_| measure_containers(&observed, &logs)).await {
+        if let Some(id) = unmeasured_id {
+            container.layer = reported_layer(&context, id).await.unwrap_or_default();
+        }
+        containers.push(container);
+    }
+    LocalUsage { containers, volumes: measure_volumes(&context, &pod, true).await, time: Timestamp::now() }
+}
+
+/// Each container, and its ID if its layer could not be measured here. The runtime's own figure is only the fallback: it can be ten
+/// seconds old, and would not show which pod has just filled the disk.
+fn measure_containers(observed: &Observed, pod_logs: &Path) -> Vec<(ContainerDisk, Option<String>)> {
+    let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
+    let mounts = String::from_utf8_lossy(&mounts);
+    let newest = observed.containers.iter().filter(|instance| observed.latest(&instance.name).is_some_and(|it| it.id == instance.id));
+    newest
+        .map(|instance| {
+            let files = std::fs::read_dir(pod_logs.join(&instance.name)).into_iter().flatten().flatten();
+            let logs = files.filter_map(|file| file.metadata().ok()).map(|file| Used { bytes: file.blocks() * 512, inodes: 1 }).sum();
+            let layer = upper_directory(&mounts, &instance.id).and_then(|upper| volumes::directory_usage(&upper).ok());
+            let (bytes, inodes) = layer.unwrap_or_default();
+            let unmeasured_id = (layer.is_none() && instance.running()).then(|| instance.id.clone());
+            (ContainerDisk { name: instance.name.clone(), layer: Used { bytes, inodes }, logs }, unmeasured_id)
+        })
+        .collect()
+}
+
+/// The writable directory of the overlay that containerd has mounted for a container. The first mount is containerd's own.
+fn upper_directory(mounts: &str, id: &str) -> Option<PathBuf> {
+    let mount_point = format!("/k8s.io/{id}/rootfs ");
+    let mut mount = MountInfo::from_line(mounts.lines().find(|line| line.contains(&mount_point))?).ok()?;
+    mount.super_options.remove("upperdir")?.map(PathBuf::from)
+}
+
+async fn reported_layer(context: &Context, id: String) -> Option<Used> {
+    let filter = Some(cri::ContainerStatsFilter { id: id.clone(), ..Default::default() });
+    let found = context.cri.list_container_stats(&id, cri::ListContainerStatsRequest { filter }).await.ok()?;
+    found.stats.first()?.writable_layer.as_ref().map(reported)
+}
+
+fn reported(usage: &cri::FilesystemUsage) -> Used {
+    let [bytes, inodes] = [&usage.used_bytes, &usage.inodes_used].map(|number| number.as_ref().map_or(0, |number| number.value));
+    Used { bytes, inodes }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_containers_writable_layer_is_found_in_the_mount_table() {
+        let mounts = "21 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
+            90 21 0:50 / /run/c/io.containerd.runtime.v2.task/k8s.io/abc/rootfs rw shared:4 - overlay overlay rw,lowerdir=/s/1/fs,upperdir=/s/2/fs\n\
+            91 21 0:51 / /run/c/io.containerd.runtime.v2.task/k8s.io/def/rootfs rw - zfs pool/7 rw\n";
+        assert_eq!(["abc", "def", "ab"].map(|id| upper_directory(mounts, id)), [Some("/s/2/fs".into()), None, None]);
+    }
+}
