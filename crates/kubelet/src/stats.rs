@@ -10,6 +10,8 @@ pub mod disk;
 pub mod host;
 mod snapshot;
 pub mod summary;
+#[cfg(test)]
+pub(crate) mod testing;
 
 use std::collections::HashSet;
 use std::sync::Arc;

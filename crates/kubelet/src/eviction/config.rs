@@ -101,7 +101,8 @@ impl EvictionConfig {
         let grace_periods = parse_list("--eviction-soft-grace-period", grace_periods, '=', tricorn_meta::time::parse_duration)?;
         for soft in parse_thresholds("--eviction-soft", flags.soft.unwrap_or_default())? {
             let name = soft.signal.name();
-            let missing = || format!("--eviction-soft: {name} has no grace period; add one, such as --eviction-soft-grace-period={name}=1m30s");
+            let missing =
+                || format!("--eviction-soft: {name} has no grace period; add one, such as --eviction-soft-grace-period={name}=1m30s");
             thresholds.push(Threshold { grace_period: Some(find(&grace_periods, soft.signal).ok_or_else(missing)?), ..soft });
         }
         let reclaims = parse_list("--eviction-minimum-reclaim", flags.minimum_reclaim.unwrap_or_default(), '=', Amount::parse)?;
@@ -155,9 +156,10 @@ fn parse_list<T: Copy>(flag: &str, text: &str, separator: char, parse: fn(&str) 
     for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
         let (name, value) = item.split_once(separator).ok_or_else(|| format!("{flag}: {item:?} is not SIGNAL{separator}VALUE"))?;
         let name = name.trim();
-        let signal = Signal::CONFIGURABLE.into_iter().find(|signal| signal.name() == name).ok_or_else(|| {
-            format!("{flag}: unknown signal {name:?}; use one of {}", Signal::CONFIGURABLE.map(Signal::name).join(", "))
-        })?;
+        let signal = Signal::CONFIGURABLE
+            .into_iter()
+            .find(|signal| signal.name() == name)
+            .ok_or_else(|| format!("{flag}: unknown signal {name:?}; use one of {}", Signal::CONFIGURABLE.map(Signal::name).join(", ")))?;
         if find(&list, signal).is_some() {
             return Err(format!("{flag}: {name} is given twice"));
         }
@@ -172,7 +174,8 @@ mod tests {
 
     #[test]
     fn the_flag_replaces_all_default_thresholds() {
-        let reserved = |config: EvictionConfig| (config.enforced().count(), config.hard_memory_bytes(1000), config.hard_storage_bytes(1000));
+        let reserved =
+            |config: EvictionConfig| (config.enforced().count(), config.hard_memory_bytes(1000), config.hard_storage_bytes(1000));
         let with = |hard| reserved(EvictionConfig::parse(EvictionFlags { hard, ..Default::default() }).unwrap());
         assert_eq!([reserved(EvictionConfig::default()), with(None)], [(6, 100 << 20, 50); 2]);
         assert_eq!(with(Some("memory.available<12.5%, pid.available<0%")), (2, 125, 0));

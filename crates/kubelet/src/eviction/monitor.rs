@@ -12,8 +12,8 @@ use super::signal::{self, Condition};
 use super::tracker::{Assessment, Shortage, Tracker};
 use super::{REASON, ranking};
 use crate::context::Context;
-use crate::pod::{resources, spec};
 use crate::pod::worker::{Termination, WorkerHandle};
+use crate::pod::{resources, spec};
 use crate::{images, stats};
 
 /// After the kubelet's start, no pod is evicted for this long: the pod that causes a shortage may not have its worker yet.
@@ -140,7 +140,8 @@ impl Monitor {
         candidates.retain(|(pod, _)| !resources::is_critical(pod) && !self.stuck.contains(spec::uid(pod)));
         let pods = candidates.iter().map(|(pod, worker)| (pod.clone(), worker.observed())).collect();
         let measured = candidates.into_iter().zip(ranking::measure(context, signal, pods).await);
-        let Some(((pod, worker), consumption)) = measured.min_by_key(|((pod, _), consumption)| ranking::rank(signal, pod, consumption)) else {
+        let Some(((pod, worker), consumption)) = measured.min_by_key(|((pod, _), consumption)| ranking::rank(signal, pod, consumption))
+        else {
             return false;
         };
         let is_hard = shortage.is_hard();

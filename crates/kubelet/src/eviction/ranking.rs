@@ -131,7 +131,9 @@ mod tests {
         let pods = [("within", -5, "900", 800), ("important", 9, "1", 700), ("small", 0, "500", 600), ("large", 0, "100", 300)];
         let order = |signal| {
             let mut pods = pods;
-            pods.sort_by_key(|(_, priority, request, total)| rank(signal, &pod(*priority, request), &Consumption { total: *total, containers: vec![] }));
+            pods.sort_by_key(|(_, priority, request, total)| {
+                rank(signal, &pod(*priority, request), &Consumption { total: *total, containers: vec![] })
+            });
             pods.map(|(name, ..)| name)
         };
         assert_eq!(order(Signal::Memory), ["large", "small", "important", "within"]);

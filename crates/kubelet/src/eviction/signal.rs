@@ -112,7 +112,8 @@ pub(super) async fn observe(context: &Arc<Context>, condition: Condition) -> Vec
             ]
         }
     };
-    let all = measured.into_iter().filter_map(|(signal, value)| value.map(|(available, capacity)| Observation { signal, available, capacity }));
+    let all =
+        measured.into_iter().filter_map(|(signal, value)| value.map(|(available, capacity)| Observation { signal, available, capacity }));
     // A file system that does not limit inodes reports none at all.
     all.filter(|observation| observation.capacity > 0).collect()
 }
@@ -122,7 +123,8 @@ fn memory(context: &Context) -> Vec<(Signal, Option<(u64, u64)>)> {
     let host = host::memory().and_then(|memory| memory.available_bytes().zip(memory.limit_bytes));
     let resources = &context.config.resources;
     // The cgroup may not have this limit yet: the kernel refuses one that is below the current usage.
-    let unreserved = (context.machine.memory_bytes - resources.system_reserved.memory_bytes - resources.kube_reserved.memory_bytes).max(0) as u64;
+    let unreserved =
+        (context.machine.memory_bytes - resources.system_reserved.memory_bytes - resources.kube_reserved.memory_bytes).max(0) as u64;
     let pods = Stats::all_pods_cgroup(context).memory().map(|memory| {
         let capacity = memory.limit_bytes.unwrap_or(u64::MAX).min(unreserved);
         (capacity.saturating_sub(memory.working_set_bytes), capacity)

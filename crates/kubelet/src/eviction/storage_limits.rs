@@ -12,8 +12,8 @@ use super::REASON;
 use crate::context::Context;
 use crate::pod::worker::Termination;
 use crate::pod::{resources, spec};
-use crate::stats::disk::{self, Freshness, LocalUsage};
 use crate::stats;
+use crate::stats::disk::{self, Freshness, LocalUsage};
 
 /// How often the pods that have limits are measured.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -38,7 +38,8 @@ pub(super) async fn enforce(context: Arc<Context>) {
         let measured = disk::local(&context, pods, Freshness::new(INTERVAL / 2, INTERVAL)).await;
         for ((pod, worker), usage) in limited.into_iter().zip(measured) {
             if let Some((signal, message)) = usage.and_then(|usage| exceeded_limit(&pod, &usage)) {
-                let termination = Termination { reason: REASON.into(), message, max_grace_period: Some(GRACE_PERIOD), is_disruption: false };
+                let termination =
+                    Termination { reason: REASON.into(), message, max_grace_period: Some(GRACE_PERIOD), is_disruption: false };
                 super::evict(&context, &worker, signal, termination);
                 evicted.insert(spec::uid(&pod).to_owned());
             }
@@ -68,7 +69,8 @@ fn exceeded_limit(pod: &Pod, usage: &LocalUsage) -> Option<(&'static str, String
             return Some((EMPTY_DIR, format!("Usage of EmptyDir volume \"{name}\" exceeds the limit \"{}\". ", limit.0)));
         }
     }
-    let limit = containers_total(pod, |container| Resources::of(container.resources.as_ref().and_then(|all| all.limits.as_ref()))).ephemeral;
+    let limit =
+        containers_total(pod, |container| Resources::of(container.resources.as_ref().and_then(|all| all.limits.as_ref()))).ephemeral;
     if exceeds(usage.total().bytes, limit) {
         let limit = tricorn_meta::Quantity::from_bytes(limit);
         return Some((POD, format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. ")));
@@ -100,7 +102,11 @@ mod tests {
         let message = |volume: u64, layer: u64, logs: u64| {
             let [layer, logs] = [layer, logs].map(|mebibytes| Used { bytes: mebibytes << 20, inodes: 1 });
             let volume = VolumeUsage { name: "v".into(), used_bytes: volume << 20, is_ephemeral_storage: true, ..Default::default() };
-            let usage = LocalUsage { containers: vec![ContainerDisk { name: "a".into(), layer, logs }], volumes: vec![volume], ..Default::default() };
+            let usage = LocalUsage {
+                containers: vec![ContainerDisk { name: "a".into(), layer, logs }],
+                volumes: vec![volume],
+                ..Default::default()
+            };
             exceeded_limit(&pod, &usage).map(|(_, message)| message).unwrap_or_default()
         };
         assert!(has_limits(&pod) && !has_limits(&Pod::default()));

@@ -111,7 +111,8 @@ mod tests {
             (113, 120, true, None),
             (115, 120, false, None),
         ] {
-            let found = tracker.assess(&[Observation { signal: Signal::Pids, available, capacity: 1000 }], start + Duration::from_secs(second));
+            let found =
+                tracker.assess(&[Observation { signal: Signal::Pids, available, capacity: 1000 }], start + Duration::from_secs(second));
             assert_eq!((found.is_under_pressure, found.shortage.map(|it| it.is_hard())), (is_under_pressure, is_hard), "second {second}");
         }
     }

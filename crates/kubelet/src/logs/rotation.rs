@@ -86,7 +86,8 @@ async fn start_new_file(context: &Arc<Context>, id: &str, log: &mut Log) {
     let path = log.path.clone();
     let clean_up = move |context: &Context| {
         let config = &context.config;
-        remove_surplus(&path, config.container_log_max_files, config.container_log_max_bytes).map_err(Error::io("remove old files of", &path))
+        remove_surplus(&path, config.container_log_max_files, config.container_log_max_bytes)
+            .map_err(Error::io("remove old files of", &path))
     };
     let rotated = match reopened {
         Ok(()) => stats::blocking(context, clean_up).await,

@@ -13,7 +13,11 @@ pub fn measured_client(client: kube::Client) -> kube::Client {
             let (method, started) = (request.method().clone(), Instant::now());
             let response = client.send(request).await;
             let code = response.as_ref().ok().map(http::Response::status);
-            super::operations::record_request(method.as_str(), code.as_ref().map_or("<error>", http::StatusCode::as_str), started.elapsed());
+            super::operations::record_request(
+                method.as_str(),
+                code.as_ref().map_or("<error>", http::StatusCode::as_str),
+                started.elapsed(),
+            );
             response
         }
     });

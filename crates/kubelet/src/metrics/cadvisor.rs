@@ -70,17 +70,18 @@ const NETWORK: [Column<DeviceStatus, u64>; 8] = [
 /// Measures, and returns the response.
 pub async fn encode(context: &Arc<Context>) -> String {
     let snapshot = stats::snapshot(context, false).await;
-    stats::blocking(context, move |context| {
-        let (mut out, rows) = (Exposition::default(), rows(&snapshot));
-        out.gauge("machine_cpu_cores", "Logical CPUs").sample(&[], context.machine.milli_cpu / 1000);
-        out.gauge("machine_memory_bytes", "Installed memory").sample(&[], context.machine.memory_bytes);
-        write_cpu_and_memory(&mut out, &rows);
-        write_pressure(&mut out, &rows);
-        write_disks(&mut out, &rows, &context.config.root_dir);
-        write_network(&mut out, &snapshot);
-        out.0
-    })
-    .await
+    stats::blocking(context, move |context| write(context, &snapshot)).await
+}
+
+fn write(context: &Context, snapshot: &Snapshot) -> String {
+    let (mut out, rows) = (Exposition::default(), rows(snapshot));
+    out.gauge("machine_cpu_cores", "Logical CPUs").sample(&[], context.machine.milli_cpu / 1000);
+    out.gauge("machine_memory_bytes", "Installed memory").sample(&[], context.machine.memory_bytes);
+    write_cpu_and_memory(&mut out, &rows);
+    write_pressure(&mut out, &rows);
+    write_disks(&mut out, &rows, &context.config.root_dir);
+    write_network(&mut out, snapshot);
+    out.0
 }
 
 /// Queries tell containers from the cgroups above them by `container` and `image`, which only containers have.
@@ -93,8 +94,11 @@ fn with<'a>(labels: &Labels<'a>, name: &'static str, value: &'a str) -> Vec<(&'a
 }
 
 fn rows<'a>(snapshot: &'a Snapshot) -> Vec<Row<'a>> {
-    let row = |usage: &'a Usage, pod, container| {
-        Row { labels: labels(usage, pod, container), usage, cpu: usage.cgroup.cpu_details(), disk_io: usage.cgroup.disk_io() }
+    let row = |usage: &'a Usage, pod, container| Row {
+        labels: labels(usage, pod, container),
+        usage,
+        cpu: usage.cgroup.cpu_details(),
+        disk_io: usage.cgroup.disk_io(),
     };
     let mut rows: Vec<_> = [&snapshot.node, &snapshot.all_pods].into_iter().flatten().map(|usage| row(usage, [""; 2], [""; 3])).collect();
     for stats in &snapshot.pods {
@@ -120,9 +124,12 @@ fn write_cpu_and_memory(out: &mut Exposition, rows: &[Row<'_>]) {
 
 fn write_pressure(out: &mut Exposition, rows: &[Row<'_>]) {
     for resource in ["cpu", "memory", "io"] {
-        let measured = rows.iter().filter_map(|row| row.usage.cgroup.pressure(resource).map(|(some, full)| (row, [some.total, full.total])));
+        let measured =
+            rows.iter().filter_map(|row| row.usage.cgroup.pressure(resource).map(|(some, full)| (row, [some.total, full.total])));
         let measured: Vec<_> = measured.collect();
-        for (index, (state, help)) in [("waiting", "Time in which some tasks waited"), ("stalled", "Time in which all did")].iter().enumerate() {
+        for (index, (state, help)) in
+            [("waiting", "Time in which some tasks waited"), ("stalled", "Time in which all did")].iter().enumerate()
+        {
             let name = format!("container_pressure_{resource}_{state}_seconds_total");
             let mut metric = out.counter(&name, help);
             measured.iter().for_each(|(row, microseconds)| metric.sample(&row.labels, microseconds[index] as f64 / 1e6));
@@ -164,5 +171,28 @@ fn write_network(out: &mut Exposition, snapshot: &Snapshot) {
         for (labels, interfaces) in &all {
             interfaces.iter().for_each(|device| metric.sample(&with(labels, "interface", &device.name), value(device)));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[tokio::test]
+    async fn only_containers_match_the_selectors_of_dashboards_and_no_series_is_repeated() {
+        let root = tempfile::tempdir().unwrap();
+        let (context, snapshot) = crate::stats::testing::node(root.path()).await;
+        let text = super::write(&context, &snapshot);
+        for (name, value) in [
+            ("container_cpu_usage_seconds_total{", " 1.5"),
+            ("container_memory_working_set_bytes{", " 3000"),
+            ("container_cpu_cfs_periods_total{", " 0"),
+            ("container_fs_reads_total{", " 0"),
+            ("container_pressure_cpu_waiting_seconds_total{", " 2"),
+        ] {
+            let selected: Vec<_> = text.lines().filter(|line| line.starts_with(name) && !line.contains(r#"image="""#)).collect();
+            let labels = r#"image="app:1",name="new",namespace="shop",pod="web""#;
+            assert!(matches!(selected[..], [line] if line.contains(labels) && line.ends_with(value)), "{name} in {text}");
+        }
+        let series: Vec<_> = text.lines().filter(|line| !line.starts_with('#')).map(|line| line.rsplit_once(' ').unwrap().0).collect();
+        assert_eq!(series.iter().collect::<std::collections::HashSet<_>>().len(), series.len());
     }
 }

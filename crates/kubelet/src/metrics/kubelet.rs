@@ -52,7 +52,8 @@ fn write_node(out: &mut Exposition, config: &KubeletConfig) {
     out.gauge("kubernetes_build_info", "Always 1").sample(&[("git_version", &config.version)], 1);
     if let Some(certificate) = std::fs::read_to_string(&config.tls_cert).ok().and_then(|pem| tricorn_pki::certificate_info(&pem).ok()) {
         let remaining = certificate.remaining(SystemTime::now()).unwrap_or_default();
-        out.gauge("kubelet_certificate_manager_server_ttl_seconds", "Time until the serving certificate expires").sample(&[], remaining.as_secs());
+        out.gauge("kubelet_certificate_manager_server_ttl_seconds", "Time until the serving certificate expires")
+            .sample(&[], remaining.as_secs());
     }
 }
 

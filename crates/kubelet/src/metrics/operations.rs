@@ -15,7 +15,8 @@ use super::{Event, probes};
 
 /// Upper bounds in seconds. They are upstream's, so that histograms of both kubelets can be added up.
 pub(super) const DEFAULT_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
-const POD_START_BUCKETS: [u16; 24] = [1, 2, 3, 4, 5, 6, 8, 10, 20, 30, 45, 60, 120, 180, 240, 300, 360, 480, 600, 900, 1200, 1800, 2700, 3600];
+const POD_START_BUCKETS: [u16; 24] =
+    [1, 2, 3, 4, 5, 6, 8, 10, 20, 30, 45, 60, 120, 180, 240, 300, 360, 480, 600, 900, 1200, 1800, 2700, 3600];
 const STORAGE_BUCKETS: [f64; 13] = [0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 15.0, 25.0, 50.0, 120.0, 300.0, 600.0];
 const REQUEST_BUCKETS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
 
@@ -103,7 +104,9 @@ pub fn record(event: Event<'_>) {
             all.rejections.get_or_create(&labels(&[("reason", reason)])).inc();
         }
         Event::ContainerTerminated(kind, code, reason) => {
-            all.terminations.get_or_create(&labels(&[("container_type", kind), ("exit_code", &code.to_string()), ("reason", reason)])).inc();
+            all.terminations
+                .get_or_create(&labels(&[("container_type", kind), ("exit_code", &code.to_string()), ("reason", reason)]))
+                .inc();
         }
         Event::SandboxStarted(pod, succeeded) => {
             let has_user_namespace = pod.spec.as_ref().is_some_and(|spec| spec.host_users == Some(false));

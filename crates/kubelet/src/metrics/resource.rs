@@ -41,3 +41,17 @@ fn write(snapshot: &Snapshot) -> String {
     out.gauge("resource_scrape_error", "1 if the node's usage could not be read").sample(&[], u8::from(snapshot.node.is_none()));
     out.0
 }
+
+#[cfg(test)]
+mod tests {
+    #[tokio::test]
+    async fn a_restarted_container_has_one_series_of_each_metric_with_a_timestamp() {
+        let root = tempfile::tempdir().unwrap();
+        let (_, snapshot) = crate::stats::testing::node(root.path()).await;
+        let (text, time) = (super::write(&snapshot), snapshot.pods[0].containers[0].usage.time.as_millisecond());
+        let expected =
+            [("cpu_usage_seconds_total", 1.5), ("memory_working_set_bytes", 3e3), ("swap_usage_bytes", 0.0), ("start_time_seconds", 1e3)]
+                .map(|(name, value)| format!(r#"container_{name}{{container="app",namespace="shop",pod="web"}} {value} {time}"#));
+        assert_eq!(text.lines().filter(|line| line.starts_with("container_")).collect::<Vec<_>>(), expected);
+    }
+}

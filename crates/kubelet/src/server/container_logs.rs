@@ -37,10 +37,13 @@ pub(super) async fn get(
     let id = qualified_id.rsplit('/').next().unwrap_or_default().to_owned();
     let path = match runtime_status(&state.context.cri, &id).await {
         // Upstream too sends this text in place of the log, and clients look for it.
-        Err(error) if error.is_runtime_not_found() => return Ok(format!("unable to retrieve container logs for {qualified_id}").into_response()),
+        Err(error) if error.is_runtime_not_found() => {
+            return Ok(format!("unable to retrieve container logs for {qualified_id}").into_response());
+        }
         status => status?.log_path,
     };
-    let open = move |_: &_| logs::Reader::open(path.clone().into(), options).map_err(|error| format!("failed to open log file {path:?}: {error}"));
+    let open =
+        move |_: &_| logs::Reader::open(path.clone().into(), options).map_err(|error| format!("failed to open log file {path:?}: {error}"));
     let reader = stats::blocking(&state.context, open).await.map_err(bad_request)?;
     let is_running: logs::IsRunning = Box::new(move || {
         let (cri, id) = (state.context.cri.clone(), id.clone());
@@ -121,8 +124,12 @@ mod tests {
             (&waiting, json!({}), ["container \"c\" in pod \"p\" is waiting to start: image can't be pulled", none]),
         ] {
             let status = json!({"name": "c", "containerID": "new", "state": state, "lastState": last_state});
-            let pod = serde_json::from_value(json!({"metadata": {"name": "p"}, "status": {"ephemeralContainerStatuses": [status]}})).unwrap();
-            assert_eq!([false, true].map(|previous| choose_instance(&pod, "c", previous).map_or_else(|error| error, str::to_owned)), expected);
+            let pod =
+                serde_json::from_value(json!({"metadata": {"name": "p"}, "status": {"ephemeralContainerStatuses": [status]}})).unwrap();
+            assert_eq!(
+                [false, true].map(|previous| choose_instance(&pod, "c", previous).map_or_else(|error| error, str::to_owned)),
+                expected
+            );
         }
     }
 }

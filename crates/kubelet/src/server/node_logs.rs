@@ -33,7 +33,10 @@ pub(super) async fn get(
     Query(query): Query<QueryPairs>,
 ) -> Result<Response, HttpError> {
     if query.iter().any(|(key, _)| key == "query") {
-        return Err(HttpError(StatusCode::NOT_IMPLEMENTED, "log queries are not supported; name a file, or use journalctl on the node\n".into()));
+        return Err(HttpError(
+            StatusCode::NOT_IMPLEMENTED,
+            "log queries are not supported; name a file, or use journalctl on the node\n".into(),
+        ));
     }
     let path = path.map(|path| path.0).unwrap_or_default();
     let found = stats::blocking(&state.context, move |context| open(&context.config.node_logs_dir, &path)).await;

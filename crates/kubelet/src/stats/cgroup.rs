@@ -158,7 +158,14 @@ impl Cgroup {
             let part = |index| limit.split_whitespace().nth(index)?.parse().ok();
             let [user_seconds, system_seconds, throttled_seconds] =
                 ["user_usec", "system_usec", "throttled_usec"].map(|name| value(name) as f64 / 1e6);
-            return CpuDetails { user_seconds, system_seconds, throttled_seconds, quota_microseconds: part(0), period_microseconds: part(1), ..counts };
+            return CpuDetails {
+                user_seconds,
+                system_seconds,
+                throttled_seconds,
+                quota_microseconds: part(0),
+                period_microseconds: part(1),
+                ..counts
+            };
         }
         let ticks = self.read("cpuacct", "cpuacct.stat").unwrap_or_default();
         let seconds = |name| field(&ticks, name).unwrap_or_default() as f64 / super::host::TICKS_PER_SECOND as f64;
@@ -225,7 +232,10 @@ impl Cgroup {
         for (device, _) in operations.lines().filter_map(|line| line.split_once(" Read ")) {
             let value = |text, direction| field(text, &format!("{device} {direction}")).unwrap_or_default();
             let (reads, writes) = (value(&operations, "Read"), value(&operations, "Write"));
-            devices.insert(device.to_owned(), DiskIo { reads, writes, read_bytes: value(&bytes, "Read"), written_bytes: value(&bytes, "Write") });
+            devices.insert(
+                device.to_owned(),
+                DiskIo { reads, writes, read_bytes: value(&bytes, "Read"), written_bytes: value(&bytes, "Write") },
+            );
         }
         devices
     }
@@ -252,16 +262,9 @@ fn field(text: &str, name: &str) -> Option<u64> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
-
-    pub fn hierarchy(mount: &Path, files: &[(&str, &str)]) -> Hierarchy {
-        for (path, text) in files {
-            std::fs::create_dir_all(mount.join(path).parent().unwrap()).unwrap();
-            std::fs::write(mount.join(path), text).unwrap();
-        }
-        Hierarchy::at(mount)
-    }
+    use crate::stats::testing::hierarchy;
 
     #[test]
     fn both_versions_give_the_same_values() {
@@ -279,7 +282,10 @@ pub(super) mod tests {
         ];
         let v2 = [
             ("cgroup.controllers", ""),
-            ("a/cpu.stat", "usage_usec 3000000\nuser_usec 2000000\nsystem_usec 1000000\nnr_periods 9\nnr_throttled 4\nthrottled_usec 500000\n"),
+            (
+                "a/cpu.stat",
+                "usage_usec 3000000\nuser_usec 2000000\nsystem_usec 1000000\nnr_periods 9\nnr_throttled 4\nthrottled_usec 500000\n",
+            ),
             ("a/cpu.max", "max 100000\n"),
             ("a/memory.current", "1000\n"),
             ("a/memory.max", "max\n"),
@@ -291,7 +297,8 @@ pub(super) mod tests {
             let mount = tempfile::tempdir().unwrap();
             let hierarchy = hierarchy(mount.path(), files);
             let cgroup = hierarchy.cgroup("a");
-            let memory = Memory { usage_bytes: 1000, working_set_bytes: 700, rss_bytes: 500, cache_bytes: 400, swap_bytes: 7, ..Default::default() };
+            let memory =
+                Memory { usage_bytes: 1000, working_set_bytes: 700, rss_bytes: 500, cache_bytes: 400, swap_bytes: 7, ..Default::default() };
             assert_eq!((cgroup.cpu_nanoseconds(), cgroup.memory()), (Some(3_000_000_000), Some(memory)));
             let details = CpuDetails {
                 user_seconds: 2.0,

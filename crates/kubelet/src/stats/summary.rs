@@ -34,13 +34,18 @@ pub async fn cpu_and_memory(context: &Arc<Context>) -> Value {
 
 /// The whole summary.
 pub async fn full(context: &Arc<Context>) -> Value {
-    let (snapshot, freshness) = (super::snapshot(context, true).await, disk_freshness());
+    with_details(context, super::snapshot(context, true).await).await
+}
+
+async fn with_details(context: &Arc<Context>, snapshot: Snapshot) -> Value {
+    let freshness = disk_freshness();
     let observed = snapshot.pods.iter().map(|stats| (stats.pod.clone(), stats.observed.clone())).collect();
     let pods = snapshot.pods.iter().map(|stats| stats.pod.clone()).collect();
     let runtime = tokio::time::timeout_at(freshness.deadline, async {
         (disk::runtime_directories(context).await.cloned(), disk::images_usage(context).await)
     });
-    let (local, external, runtime) = tokio::join!(disk::local(context, observed, freshness), disk::external(context, pods, freshness), runtime);
+    let (local, external, runtime) =
+        tokio::join!(disk::local(context, observed, freshness), disk::external(context, pods, freshness), runtime);
     let (directories, images_used) = runtime.unwrap_or_default();
     super::blocking(context, move |context| {
         let (mut summary, now) = (outline(context, &snapshot), Timestamp::now());
@@ -49,7 +54,8 @@ pub async fn full(context: &Arc<Context>) -> Value {
         let container_fs = directories.as_ref().and_then(|directories| Filesystem::of(&directories.containers));
         let node = &mut summary["node"];
         add_node_details(node, &snapshot, now);
-        node["fs"] = files(now, node_fs, node_fs.map(|all| Used { bytes: all.used_bytes, inodes: all.inodes.saturating_sub(all.inodes_free) }));
+        node["fs"] =
+            files(now, node_fs, node_fs.map(|all| Used { bytes: all.used_bytes, inodes: all.inodes.saturating_sub(all.inodes_free) }));
         let is_shared = directories.is_none_or(|directories| directories.images == directories.containers);
         let containers_used = if is_shared { images_used } else { Some(local.iter().flatten().map(|usage| usage.layers()).sum()) };
         node["runtime"] = json!({"imageFs": files(now, image_fs, images_used), "containerFs": files(now, container_fs, containers_used)});
@@ -149,7 +155,8 @@ fn add_pressure_and_swap(target: &mut Value, usage: &Usage) {
     let time = usage.time.to_string();
     let record = |record: PressureRecord| {
         // The kernel gives two decimals, which a plain widening to f64 would bury in noise.
-        let [avg10, avg60, avg300] = [record.avg10, record.avg60, record.avg300].map(|average| (f64::from(average) * 100.0).round() / 100.0);
+        let [avg10, avg60, avg300] =
+            [record.avg10, record.avg60, record.avg300].map(|average| (f64::from(average) * 100.0).round() / 100.0);
         json!({"total": record.total, "avg10": avg10, "avg60": avg60, "avg300": avg300})
     };
     for resource in ["cpu", "memory", "io"] {
@@ -205,5 +212,37 @@ fn remove_nulls(value: &mut Value) {
         }
         Value::Array(items) => items.iter_mut().for_each(remove_nulls),
         _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_pod_has_upstreams_fields_and_none_that_are_null() {
+        let root = tempfile::tempdir().unwrap();
+        let (context, snapshot) = crate::stats::testing::node(root.path()).await;
+        let logs = context.config.pod_log_dir("shop", "web", "u").join("app");
+        std::fs::create_dir_all(&logs).unwrap();
+        std::fs::write(logs.join("0.log"), "text").unwrap();
+        let summary = with_details(&context, snapshot).await;
+        for (pointer, expected) in [
+            ("/node/nodeName", json!("w1")),
+            ("/pods/0/podRef", json!({"name": "web", "namespace": "shop", "uid": "u"})),
+            ("/pods/0/process_stats/process_count", json!(1)),
+            ("/pods/0/ephemeral-storage/inodesUsed", json!(1)),
+            ("/pods/0/containers/0/startTime", json!("1970-01-01T00:16:40Z")),
+            ("/pods/0/containers/0/cpu/usageCoreNanoSeconds", json!(1_500_000_000)),
+            ("/pods/0/containers/0/cpu/psi/some/avg10", json!(0.1)),
+            ("/pods/0/containers/0/memory/workingSetBytes", json!(3000)),
+            ("/pods/0/containers/0/logs/inodesUsed", json!(1)),
+        ] {
+            assert_eq!(summary.pointer(pointer), Some(&expected), "{pointer} in {summary}");
+        }
+        for pointer in ["/node/memory/availableBytes", "/node/fs/usedBytes", "/node/rlimit/curproc", "/node/cpu/usageCoreNanoSeconds"] {
+            assert!(summary.pointer(pointer).and_then(Value::as_u64) > Some(0), "{pointer} in {summary}");
+        }
+        assert!(!summary.to_string().contains("null") && summary.pointer("/pods/0/containers/1").is_none(), "{summary}");
     }
 }
