@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Pod, Volume};
@@ -21,6 +21,9 @@ use crate::volumes::{self, VolumeUsage};
 
 /// How many pods are measured at once.
 const CONCURRENT_PODS: usize = 4;
+
+/// The mount table, read when the first of several pods needs it.
+type Mounts = Arc<LazyLock<String>>;
 
 /// The cached measurements.
 #[derive(Debug, Default)]
@@ -129,10 +132,12 @@ pub async fn images_usage(context: &Context) -> Option<Used> {
 
 /// The local usage of each pod, in order.
 pub async fn local(context: &Arc<Context>, pods: Vec<(Arc<Pod>, Arc<Observed>)>, freshness: Freshness) -> Vec<Option<Arc<LocalUsage>>> {
+    let mounts: Mounts = Arc::new(LazyLock::new(|| String::from_utf8_lossy(&std::fs::read("/proc/self/mountinfo").unwrap_or_default()).into()));
     let mut measurements = Vec::new();
     for (pod, observed) in pods {
+        let measure = measure_local(context.clone(), pod.clone(), observed, mounts.clone());
         measurements.push(async move {
-            context.stats.disks.local.get(spec::uid(&pod), freshness, measure_local(context.clone(), pod.clone(), observed)).await
+            context.stats.disks.local.get(spec::uid(&pod), freshness, measure).await
         });
     }
     futures::stream::iter(measurements).buffered(CONCURRENT_PODS).collect().await
@@ -165,10 +170,10 @@ async fn measure_volumes(context: &Context, pod: &Pod, local: bool) -> Vec<Volum
     context.volumes.usage(&pod).await
 }
 
-async fn measure_local(context: Arc<Context>, pod: Arc<Pod>, observed: Arc<Observed>) -> LocalUsage {
+async fn measure_local(context: Arc<Context>, pod: Arc<Pod>, observed: Arc<Observed>, mounts: Mounts) -> LocalUsage {
     let logs = context.config.pod_log_dir(spec::namespace(&pod), spec::name(&pod), spec::uid(&pod));
     let mut containers = Vec::new();
-    for (mut container, unmeasured_id) in super::blocking(&context, move |_| measure_containers(&observed, &logs)).await {
+    for (mut container, unmeasured_id) in super::blocking(&context, move |_| measure_containers(&observed, &logs, &mounts)).await {
         if let Some(id) = unmeasured_id {
             container.layer = reported_layer(&context, id).await.unwrap_or_default();
         }
@@ -179,15 +184,13 @@ async fn measure_local(context: Arc<Context>, pod: Arc<Pod>, observed: Arc<Obser
 
 /// Each container, and its ID if its layer could not be measured here. The runtime's own figure is only the fallback: it can be ten
 /// seconds old, and would not show which pod has just filled the disk.
-fn measure_containers(observed: &Observed, pod_logs: &Path) -> Vec<(ContainerDisk, Option<String>)> {
-    let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
-    let mounts = String::from_utf8_lossy(&mounts);
+fn measure_containers(observed: &Observed, pod_logs: &Path, mounts: &str) -> Vec<(ContainerDisk, Option<String>)> {
     let newest = observed.containers.iter().filter(|instance| observed.latest(&instance.name).is_some_and(|it| it.id == instance.id));
     newest
         .map(|instance| {
             let files = std::fs::read_dir(pod_logs.join(&instance.name)).into_iter().flatten().flatten();
             let logs = files.filter_map(|file| file.metadata().ok()).map(|file| Used { bytes: file.blocks() * 512, inodes: 1 }).sum();
-            let layer = upper_directory(&mounts, &instance.id).and_then(|upper| volumes::directory_usage(&upper).ok());
+            let layer = upper_directory(mounts, &instance.id).and_then(|upper| volumes::directory_usage(&upper).ok());
             let (bytes, inodes) = layer.unwrap_or_default();
             let unmeasured_id = (layer.is_none() && instance.running()).then(|| instance.id.clone());
             (ContainerDisk { name: instance.name.clone(), layer: Used { bytes, inodes }, logs }, unmeasured_id)
