@@ -20,7 +20,7 @@ use crate::{images, stats};
 const STARTUP_DELAY: Duration = Duration::from_secs(5);
 /// How long an evicted pod may take to stop, beyond its grace period, before the next one is chosen.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// The runtime deletes the layers of removed containers and images in the background. No pod is evicted for disk space meanwhile.
+/// The runtime deletes the layers of removed containers in the background. No pod is evicted for disk space meanwhile.
 const DISK_RELEASE_TIME: Duration = Duration::from_secs(5);
 /// The time between two attempts to free disk space while there is no pod to evict.
 const DISK_RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -47,9 +47,7 @@ struct Monitor {
 
 /// Runs forever, unless the condition has no thresholds.
 pub(super) async fn run(context: Arc<Context>, condition: Condition) {
-    let Some(tracker) = Tracker::new(&context.config.eviction, condition) else { return };
-    let paused_until = Instant::now() + STARTUP_DELAY;
-    let mut monitor = Monitor { context, condition, tracker, stopping: None, stuck: HashSet::new(), paused_until, last_event: None };
+    let Some(mut monitor) = Monitor::new(context, condition, Instant::now() + STARTUP_DELAY) else { return };
     loop {
         let Assessment { shortage, interval, .. } = monitor.assess().await;
         if let Some(shortage) = shortage.filter(|shortage| monitor.may_act_on(shortage)) {
@@ -60,6 +58,11 @@ pub(super) async fn run(context: Arc<Context>, condition: Condition) {
 }
 
 impl Monitor {
+    fn new(context: Arc<Context>, condition: Condition, paused_until: Instant) -> Option<Self> {
+        let tracker = Tracker::new(&context.config.eviction, condition)?;
+        Some(Self { context, condition, tracker, stopping: None, stuck: HashSet::new(), paused_until, last_event: None })
+    }
+
     /// Measures, and updates the Node's condition.
     async fn assess(&mut self) -> Assessment {
         let observations = signal::observe(&self.context, self.condition).await;
@@ -120,16 +123,21 @@ impl Monitor {
 
     /// Removes dead containers and unused images, and returns the shortage that remains.
     async fn collect_garbage(&mut self) -> Option<Shortage> {
-        let freed_bytes = images::gc::reclaim(&self.context).await.unwrap_or_else(|error| {
+        let before = self.container_ids().await;
+        if let Err(error) = images::gc::reclaim(&self.context).await {
             tracing::warn!(%error, "failed to remove unused images and containers under disk pressure");
-            0
-        });
+        }
         let remaining = self.assess().await.shortage?;
-        if freed_bytes == 0 {
+        if before.is_subset(&self.container_ids().await) {
             return Some(remaining);
         }
         tokio::time::sleep(DISK_RELEASE_TIME).await;
         self.assess().await.shortage
+    }
+
+    async fn container_ids(&self) -> HashSet<String> {
+        let listed = self.context.cri.list_containers("the node", Default::default()).await.unwrap_or_default();
+        listed.containers.into_iter().map(|container| container.id).collect()
     }
 
     /// Returns whether there was a pod to evict.
@@ -151,5 +159,66 @@ impl Monitor {
         super::evict(context, &worker, signal.name(), termination);
         self.stopping = Some(Stopping { worker, is_hard, deadline: Instant::now() + grace_period + STOP_TIMEOUT });
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::cri::fake::FakeRuntime;
+    use crate::eviction::{EvictionConfig, EvictionFlags};
+    use crate::testing;
+
+    struct Cgroups(String);
+
+    impl Drop for Cgroups {
+        fn drop(&mut self) {
+            crate::cgroup::remove(&self.0);
+        }
+    }
+
+    #[tokio::test]
+    async fn disk_pressure_evicts_the_largest_pod_that_is_not_critical_and_then_waits() {
+        let (root, stop) = (tempfile::tempdir().unwrap(), CancellationToken::new());
+        let mut config = testing::config(root.path());
+        config.cgroup_parent = format!("/tricorn-test{}", root.path().file_name().unwrap().to_string_lossy().replace('.', "-"));
+        config.eviction = EvictionConfig::parse(EvictionFlags { hard: Some("nodefs.inodesFree<1E"), ..Default::default() }).unwrap();
+        let (_cgroups, runtime) = (Cgroups(config.cgroup_parent.clone()), FakeRuntime::serve(&config.runtime_socket()));
+        runtime.add_image("app:1");
+        let context = Arc::new(testing::context(config, testing::unreachable_api()));
+        context.node.send_replace(Some(Arc::default()));
+        context.resources.start().await.unwrap();
+        let mut workers = Vec::new();
+        for (name, priority, files) in [("small", 0, 1), ("large", 0, 5), ("critical", 2_000_000_000, 9)] {
+            let spec = json!({"priority": priority, "containers": [{"name": name, "image": "app:1"}]});
+            let pod = serde_json::from_value(json!({"metadata": {"name": name, "namespace": "default", "uid": name}, "spec": spec}));
+            let worker = Arc::new(WorkerHandle::start(context.clone(), Arc::new(pod.unwrap()), stop.clone()));
+            context.pods.lock().insert(name.into(), worker.clone());
+            let deadline = Instant::now() + Duration::from_secs(10);
+            while !worker.observed().latest(name).is_some_and(|instance| instance.running()) {
+                assert!(Instant::now() < deadline, "{name} does not run: {:?}", worker.local_pod().status);
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+            let logs = context.config.pod_log_dir("default", name, name).join(name);
+            (0..files).for_each(|number| std::fs::write(logs.join(format!("0.log.{number}")), "").unwrap());
+            workers.push(worker);
+        }
+
+        let mut monitor = Monitor::new(context.clone(), Condition::Disk, Instant::now()).unwrap();
+        let shortage = monitor.assess().await.shortage.unwrap();
+        monitor.relieve(shortage).await;
+        assert!(!monitor.may_act_on(&shortage), "the evicted pod is still stopping");
+        monitor.wait(Duration::from_secs(10)).await;
+
+        assert!(monitor.stopping.is_none() && !monitor.may_act_on(&shortage), "the runtime is still deleting its layers");
+        let status = workers[1].local_pod().status.clone().unwrap();
+        assert_eq!((status.phase.as_deref(), status.reason.as_deref()), (Some("Failed"), Some(REASON)));
+        assert!(status.message.unwrap().starts_with("The node was low on resource: inodes. "));
+        assert_eq!(["small", "large", "critical"].map(|name| runtime.state().is_running(name)), [true, false, true]);
+        assert!(!context.config.pod_log_dir("default", "large", "large").exists());
+        stop.cancel();
     }
 }

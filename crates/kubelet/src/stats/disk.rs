@@ -60,7 +60,7 @@ impl std::iter::Sum for Used {
 pub struct ContainerDisk {
     /// Its name in the pod.
     pub name: String,
-    /// The writable layer of its running instance.
+    /// The writable layer of its newest instance, unless that has completed.
     pub layer: Used,
     /// The logs of all its instances.
     pub logs: Used,
@@ -132,13 +132,12 @@ pub async fn images_usage(context: &Context) -> Option<Used> {
 
 /// The local usage of each pod, in order.
 pub async fn local(context: &Arc<Context>, pods: Vec<(Arc<Pod>, Arc<Observed>)>, freshness: Freshness) -> Vec<Option<Arc<LocalUsage>>> {
-    let mounts: Mounts = Arc::new(LazyLock::new(|| String::from_utf8_lossy(&std::fs::read("/proc/self/mountinfo").unwrap_or_default()).into()));
+    let mounts: Mounts =
+        Arc::new(LazyLock::new(|| String::from_utf8_lossy(&std::fs::read("/proc/self/mountinfo").unwrap_or_default()).into()));
     let mut measurements = Vec::new();
     for (pod, observed) in pods {
         let measure = measure_local(context.clone(), pod.clone(), observed, mounts.clone());
-        measurements.push(async move {
-            context.stats.disks.local.get(spec::uid(&pod), freshness, measure).await
-        });
+        measurements.push(async move { context.stats.disks.local.get(spec::uid(&pod), freshness, measure).await });
     }
     futures::stream::iter(measurements).buffered(CONCURRENT_PODS).collect().await
 }
@@ -192,7 +191,8 @@ fn measure_containers(observed: &Observed, pod_logs: &Path, mounts: &str) -> Vec
             let logs = files.filter_map(|file| file.metadata().ok()).map(|file| Used { bytes: file.blocks() * 512, inodes: 1 }).sum();
             let layer = upper_directory(mounts, &instance.id).and_then(|upper| volumes::directory_usage(&upper).ok());
             let (bytes, inodes) = layer.unwrap_or_default();
-            let unmeasured_id = (layer.is_none() && instance.running()).then(|| instance.id.clone());
+            // An instance that failed may have filled the disk first. Its layer is no longer mounted, but still there.
+            let unmeasured_id = (layer.is_none() && instance.exit_code() != Some(0)).then(|| instance.id.clone());
             (ContainerDisk { name: instance.name.clone(), layer: Used { bytes, inodes }, logs }, unmeasured_id)
         })
         .collect()
