@@ -136,7 +136,7 @@ fn check_volume(volume: &Volume, node: &NodeFeatures) -> Result<(), Waiting> {
         unsupported(source.cluster_trust_bundle.is_some(), &format!("{path}.projected.sources.clusterTrustBundle"))?;
         unsupported(source.pod_certificate.is_some(), &format!("{path}.projected.sources.podCertificate"))?;
     }
-    needs(volume.image.is_some(), node.image_volumes, &format!("{path}.image"), "a container runtime that mounts images")
+    needs(volume.image.is_some(), node.image_volumes, &format!("{path}.image"), "containerd 2.2 or CRI-O 1.33, or later")
 }
 
 /// On a host without SELinux the options mean nothing, and upstream admits them too.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Container, EnvVar, Pod};
 
-pub use downward::{DownwardValues, field, resource, resource_field};
+pub use downward::{DownwardValues, field, resource_field};
 pub use file::read_files;
 pub use services::service_variables;
 

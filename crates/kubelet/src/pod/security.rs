@@ -45,9 +45,12 @@ fn pod_context(pod: &Pod) -> PodSecurityContext {
     pod.spec.as_ref().and_then(|spec| spec.security_context.clone()).unwrap_or_default()
 }
 
-/// The pod's `supplementalGroups` and its `fsGroup`.
-fn groups(context: &PodSecurityContext) -> Vec<i64> {
-    context.supplemental_groups.iter().flatten().copied().chain(context.fs_group).collect()
+/// The pod's `supplementalGroups`, its `fsGroup`, and the groups that its PersistentVolumes give it.
+fn groups(context: &PodSecurityContext, of_volumes: Vec<i64>) -> Vec<i64> {
+    let mut groups: Vec<i64> = context.supplemental_groups.iter().flatten().copied().chain(context.fs_group).chain(of_volumes).collect();
+    groups.sort_unstable();
+    groups.dedup();
+    groups
 }
 
 fn groups_policy(context: &PodSecurityContext) -> i32 {
@@ -64,7 +67,7 @@ fn selinux(options: SELinuxOptions) -> cri::SeLinuxOption {
 }
 
 /// The sandbox's security context.
-pub fn sandbox(pod: &Pod, users: Option<cri::UserNamespace>) -> cri::LinuxSandboxSecurityContext {
+pub fn sandbox(pod: &Pod, users: Option<cri::UserNamespace>, volume_groups: Vec<i64>) -> cri::LinuxSandboxSecurityContext {
     let context = pod_context(pod);
     let mut contexts = pod.spec.iter().flat_map(|spec| {
         let regular = spec.init_containers.iter().flatten().chain(&spec.containers).map(|container| &container.security_context);
@@ -75,7 +78,7 @@ pub fn sandbox(pod: &Pod, users: Option<cri::UserNamespace>) -> cri::LinuxSandbo
         run_as_user: number(context.run_as_user),
         // The runtime rejects a group without a user.
         run_as_group: context.run_as_user.and(number(context.run_as_group)),
-        supplemental_groups: groups(&context),
+        supplemental_groups: groups(&context, volume_groups),
         supplemental_groups_policy: groups_policy(&context),
         selinux_options: context.se_linux_options.map(selinux),
         privileged: contexts.any(|context| context.privileged == Some(true)),
@@ -164,7 +167,7 @@ pub fn container(inputs: &ContainerInputs<'_>, profiles: &Path) -> Result<cri::L
         privileged: own.privileged == Some(true),
         readonly_rootfs: own.read_only_root_filesystem == Some(true),
         no_new_privs: own.allow_privilege_escalation == Some(false),
-        supplemental_groups: groups(&of_pod),
+        supplemental_groups: groups(&of_pod, inputs.context.volumes.supplemental_groups(spec::uid(pod))),
         supplemental_groups_policy: groups_policy(&of_pod),
         run_as_group: number(own.run_as_group.or(of_pod.run_as_group)),
         seccomp: Some(profile(own.seccomp_profile.as_ref().or(of_pod.seccomp_profile.as_ref()), profiles)),

@@ -109,13 +109,6 @@ pub fn resource_field(
     Ok(value.unwrap_or_default().unsigned_abs().div_ceil(divisor.unsigned_abs()).to_string())
 }
 
-/// [`resource_field`] without the pod's limits. The divisor is in thousandths.
-pub fn resource(container: &Container, path: &str, divisor_milli: Option<i64>, downward_values: &DownwardValues) -> Result<String, String> {
-    let divisor = divisor_milli.map(|milli| Quantity(format!("{milli}m")));
-    let selector = ResourceFieldSelector { container_name: None, divisor, resource: path.to_owned() };
-    resource_field(&Pod::default(), Some(container), &selector, downward_values)
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{from_value, json};

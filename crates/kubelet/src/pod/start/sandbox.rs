@@ -45,7 +45,7 @@ pub(super) async fn request(context: &Context, pod: &Pod, attempt: u32) -> Resul
 pub(super) fn config(context: &Context, pod: &Pod, attempt: u32, users: Option<cri::UserNamespace>) -> Result<cri::PodSandboxConfig> {
     let (namespace, name, uid) = (spec::namespace(pod), spec::name(pod), spec::uid(pod));
     let mut linux = cri::LinuxPodSandboxConfig {
-        security_context: Some(security::sandbox(pod, users)),
+        security_context: Some(security::sandbox(pod, users, context.volumes.supplemental_groups(uid))),
         sysctls: security::sysctls(pod),
         ..Default::default()
     };

@@ -89,7 +89,8 @@ async fn mounts_labels_and_device_variables_reach_the_runtime() {
         {"name": "data", "mountPath": "data"},
         {"name": "host", "mountPath": "/host", "readOnly": true, "recursiveReadOnly": "IfPossible"},
     ]});
-    let of_pod = json!({"seLinuxOptions": {"level": "s0"}, "supplementalGroupsPolicy": "Strict"});
+    let of_pod =
+        json!({"seLinuxOptions": {"level": "s0"}, "supplementalGroupsPolicy": "Strict", "supplementalGroups": [7, 5], "fsGroup": 7});
     let config = container_config(&context, &new_pod(&context, "a", json!({"securityContext": of_pod, "containers": [container]})));
 
     assert_eq!(config.args, ["device spec"]);
@@ -100,6 +101,7 @@ async fn mounts_labels_and_device_variables_reach_the_runtime() {
     assert_eq!([&image.host_path, &image.image_sub_path, &image.image.as_ref().unwrap().image], ["", "in/spec", "sha256:1"]);
     let security = security_context(&config);
     assert_eq!(security.supplemental_groups_policy(), cri::SupplementalGroupsPolicy::Strict);
+    assert_eq!(security.supplemental_groups, [5, 7]);
     assert_eq!(security.selinux_options, Some(cri::SeLinuxOption { r#type: "own_t".into(), ..Default::default() }));
 }
 
