@@ -15,7 +15,7 @@ use crate::testing;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Records the status patches and deletions of pods. While it is down, requests hang.
+/// Records the status patches and deletions of pods, and has no Services. While it is down, requests hang.
 #[derive(Default)]
 struct FakeApi {
     is_down: watch::Sender<bool>,
@@ -26,7 +26,11 @@ struct FakeApi {
 impl FakeApi {
     async fn answer(self: Arc<Self>, request: http::Request<Body>) -> std::io::Result<http::Response<Body>> {
         drop(self.is_down.subscribe().wait_for(|is_down| !is_down).await);
-        if request.method() == http::Method::DELETE {
+        if request.uri().query().is_some_and(|query| query.contains("watch=true")) {
+            std::future::pending::<()>().await;
+        } else if request.uri().path().ends_with("/services") {
+            return Ok(http::Response::new(Body::from(br#"{"metadata": {"resourceVersion": "1"}, "items": []}"#.to_vec())));
+        } else if request.method() == http::Method::DELETE {
             self.is_deleted.store(true, Ordering::SeqCst);
         } else if request.uri().path().ends_with("/status") {
             let patch: Value = serde_json::from_slice(&request.into_body().collect().await.unwrap().to_bytes()).unwrap();
@@ -55,27 +59,29 @@ impl Node {
         let (root, api, stop) = (tempfile::tempdir().unwrap(), Arc::<FakeApi>::default(), CancellationToken::new());
         let runtime = FakeRuntime::serve(&testing::config(root.path()).runtime_socket());
         runtime.add_image("app:1");
-        let context = Self::context(root.path(), &api).await;
+        let context = Self::context(root.path(), &api, &stop).await;
+        context.sources.service_variables(&Pod::default()).await.unwrap();
         let worker = WorkerHandle::start(context.clone(), Arc::new(serde_json::from_value(pod).unwrap()), stop.clone());
         Self { root, runtime, api, context, worker, stop }
     }
 
-    async fn context(root: &std::path::Path, api: &Arc<FakeApi>) -> Arc<Context> {
+    async fn context(root: &std::path::Path, api: &Arc<FakeApi>, stop: &CancellationToken) -> Arc<Context> {
         let api = api.clone();
         let client = tricorn_client::in_process(tower::service_fn(move |request| api.clone().answer(request)), "default");
         let mut config = testing::config(root);
         config.cgroup_parent = format!("/tricorn-test{}", root.file_name().unwrap().to_string_lossy().replace('.', "-"));
-        let context = testing::context(config, client);
+        let context = Arc::new(testing::context(config, client));
+        tokio::spawn(crate::sources::run(context.clone(), stop.clone()));
         context.node.send_replace(Some(Arc::default()));
         context.resources.start().await.unwrap();
-        Arc::new(context)
+        context
     }
 
     /// Replaces the worker and the managers. The pod comes back as the API has it, which is without the latest status.
     async fn restart_agent(&mut self) {
         std::mem::take(&mut self.stop).cancel();
         self.until("the worker's end", |_| self.worker.is_finished()).await;
-        self.context = Self::context(self.root.path(), &self.api).await;
+        self.context = Self::context(self.root.path(), &self.api, &self.stop).await;
         self.worker = WorkerHandle::start(self.context.clone(), self.worker.pod(), self.stop.clone());
     }
 
