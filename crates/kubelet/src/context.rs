@@ -141,14 +141,6 @@ impl Context {
 
     /// The values that the downward API needs for a pod.
     pub fn downward_values(&self, pod_ips: &[String], pod: &Pod) -> DownwardValues {
-        let host_ips = self.config.node_ips();
-        let pod_ips = if crate::pod::spec::host_network(pod) { host_ips.clone() } else { pod_ips.to_vec() };
-        DownwardValues {
-            pod_ips,
-            host_ips,
-            node_milli_cpu: self.machine.milli_cpu,
-            node_memory_bytes: self.machine.memory_bytes,
-            node_storage_bytes: self.machine.storage_bytes,
-        }
+        DownwardValues::new(pod, pod_ips, self.config.node_ips(), &self.resources.allocatable())
     }
 }
