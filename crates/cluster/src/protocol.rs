@@ -109,6 +109,8 @@ pub enum Addon {
     Proxy,
     /// Addresses for Services of type LoadBalancer, for MetalLB or a cloud's controller
     LoadBalancer,
+    /// The built-in metrics.k8s.io, which `kubectl top` and autoscalers use
+    Metrics,
     /// A component that only a newer server knows
     #[serde(other)]
     #[value(skip)]

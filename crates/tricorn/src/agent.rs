@@ -86,7 +86,7 @@ async fn serve(config: &Config, membership: &AgentMembership, stop: Cancellation
         membership,
         node_addresses,
         dns_address,
-        cni_bin_dir: &kubelet.cni_bin_dir,
+        kubelet: &kubelet,
         informers: &informers,
         shutdown: &shutdown,
     };
@@ -134,11 +134,12 @@ fn configure_cni(kubelet: &mut KubeletConfig, config: &Config, is_built_in: bool
     let directory = |given: &Option<PathBuf>, default| std::path::absolute(given.as_deref().unwrap_or(Path::new(default)));
     kubelet.uses_pod_cidr = is_built_in;
     kubelet.cni_bin_dir = directory(&config.cni_bin_dir, if is_built_in { PACKAGED_CNI_BIN_DIR } else { STANDARD_CNI_BIN_DIR })?;
-    if !is_built_in {
+    if !is_built_in || (kubelet.runtime_endpoint.is_some() && config.cni_conf_dir.is_some()) {
         kubelet.cni_conf_dir = directory(&config.cni_conf_dir, STANDARD_CNI_CONF_DIR)?;
     } else if config.cni_conf_dir.is_some() {
-        bail!("--cni-conf-dir is for another CNI plugin: start the servers with --disable network, or remove the flag");
-    } else if !kubelet.cni_bin_dir.join("bridge").is_file() {
+        bail!("--cni-conf-dir is for another CNI plugin (--disable network on the servers) or runtime (--container-runtime-endpoint): remove it");
+    }
+    if is_built_in && !kubelet.cni_bin_dir.join("bridge").is_file() {
         bail!(
             "{} has no CNI plugins: on Debian or Ubuntu run `apt-get install containernetworking-plugins`, or set --cni-bin-dir",
             kubelet.cni_bin_dir.display()

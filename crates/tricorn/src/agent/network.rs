@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tricorn_client::Informers;
 use tricorn_cluster::join::AgentMembership;
 use tricorn_cluster::protocol::Addon;
-use tricorn_kubelet::{NetworkStatus, NodeNetwork};
+use tricorn_kubelet::{KubeletConfig, NetworkStatus, NodeNetwork};
 use tricorn_meta::IpFamily;
 use tricorn_network::load_balancer::{self, LoadBalancerConfig};
 use tricorn_network::pods::{self, PodNetworkConfig};
@@ -43,8 +43,8 @@ pub struct Shared<'a> {
     pub node_addresses: &'a [IpAddr],
     /// The address at which this node serves cluster DNS, if it does.
     pub dns_address: Option<IpAddr>,
-    /// The directory of the CNI plugins.
-    pub cni_bin_dir: &'a Path,
+    /// The kubelet's settings, with the CNI directories.
+    pub kubelet: &'a KubeletConfig,
     /// The informers of the user `system:kube-proxy`.
     pub informers: &'a Informers,
     /// Stops the parts. Their routes and rules stay.
@@ -54,11 +54,11 @@ pub struct Shared<'a> {
 impl Network {
     /// Adds the parts' loops to `tasks`.
     pub fn start(shared: Shared<'_>, tasks: &mut JoinSet<()>) -> Result<Self> {
-        let Shared { config, membership, node_addresses, dns_address, cni_bin_dir, informers, shutdown } = shared;
+        let Shared { config, membership, node_addresses, dns_address, kubelet, informers, shutdown } = shared;
         let is_on = |addon| !membership.disabled.contains(&addon);
         let (name, cluster_ranges) = (&config.join.name, membership.settings.pod_ranges()?);
         let (readiness, mut registry) = (Readiness::default(), Registry::default());
-        let cni_dir = config.kubelet.root_dir.join("cni");
+        let cni_dir = kubelet.root_dir.join("cni");
 
         let mut enforcer = None;
         if is_on(Addon::Network) && is_on(Addon::NetworkPolicy) {
@@ -76,16 +76,18 @@ impl Network {
                 node_name: name.clone(),
                 node_addresses: node_addresses.to_vec(),
                 cluster_ranges: cluster_ranges.clone(),
-                cni_conf_dir: cni_dir.join("conf"),
+                cni_conf_dir: kubelet.cni_conf_dir.clone(),
                 cni_state_dir: cni_dir.join("state"),
-                cni_bin_dir: cni_bin_dir.to_owned(),
+                cni_bin_dir: kubelet.cni_bin_dir.clone(),
                 dns_address,
                 mtu: config.pod_mtu,
             };
             let (client, reporter) = (membership.client("node")?, readiness.component("the pod network"));
             tasks.spawn(pods::run(settings, informers.clone(), client, reporter, shutdown.clone()));
         } else {
-            let removal = async move { pods::cleanup(&cni_dir.join("conf")).await };
+            // Another runtime has read the built-in network's configuration from its own directory.
+            let conf_dir = if kubelet.runtime_endpoint.is_some() { kubelet.cni_conf_dir.clone() } else { cni_dir.join("conf") };
+            let removal = async move { pods::cleanup(&conf_dir).await };
             tasks.spawn(clean_up(readiness.component("the removal of the built-in pod network"), removal));
         }
 

@@ -44,7 +44,8 @@ pub struct Args {
     /// Directory of the CNI plugins [default: /usr/lib/cni, or /opt/cni/bin if the servers have --disable network]
     #[arg(long, env = "TRICORN_CNI_BIN_DIR")]
     cni_bin_dir: Option<PathBuf>,
-    /// Directory of another CNI plugin's configuration, if the servers have --disable network [default: /etc/cni/net.d]
+    /// Directory of the CNI configuration, if the servers have --disable network [default: /etc/cni/net.d], or the one that the runtime
+    /// of --container-runtime-endpoint reads
     #[arg(long, env = "TRICORN_CNI_CONF_DIR")]
     cni_conf_dir: Option<PathBuf>,
     /// MTU of new pods [default: that of the node's link, less the VXLAN header]

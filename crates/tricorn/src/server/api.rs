@@ -72,6 +72,7 @@ pub fn api_config(
     api.service_ranges = settings.service_ranges()?;
     api.cluster_dns = settings.cluster_dns.parse().ok();
     api.reserve_cluster_dns = !config.disabled.contains(&Addon::Dns);
+    api.resource_metrics = !config.disabled.contains(&Addon::Metrics);
     api.token_authenticator = Some(Arc::new(tokens.clone()));
     api.kubelet_tls = Some(Arc::new(kubelet_tls));
     api.front_proxy = Some(certificates.front_proxy());
