@@ -17,7 +17,7 @@ use crate::images::pull::ImagePuller;
 use crate::network::NodeNetwork;
 use crate::pod_manager::PodManager;
 use crate::runtime::Runtime;
-use crate::{eviction, images, logs, node, resources, runtime, server, shutdown, sources, stats, volumes};
+use crate::{eviction, images, logs, metrics, node, resources, runtime, server, shutdown, sources, stats, volumes};
 
 /// How long the last events may take. An unreachable server must not block the shutdown.
 const EVENT_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,6 +44,7 @@ impl Kubelet {
     }
 
     async fn work(config: KubeletConfig, client: kube::Client, network: Arc<dyn NodeNetwork>, stop: CancellationToken) -> Result<()> {
+        let client = metrics::measured_client(client);
         // The files below the pods' directories, Secrets and tokens included, are readable by whichever user a container runs as.
         for (path, mode) in [(&config.pods_dir(), 0o750), (&config.pod_logs_dir, 0o750), (&config.checkpoints_dir(), 0o700)] {
             std::fs::create_dir_all(path).map_err(Error::io("create", path))?;
