@@ -183,8 +183,13 @@ impl Mounter {
         match (exit.code, value("TYPE="), value("PTTYPE=")) {
             (Some(0), Some(fs_type), _) => Ok(Some(fs_type.to_owned())),
             (Some(0), None, Some(_)) => Err(format!("{} has a partition table; give a partition instead", path.display())),
+            (Some(BLKID_FOUND_NOTHING), None, None) if exit.errors.is_empty() => Ok(None),
             // A blank partition still has the fields of its entry in the table.
-            (Some(0 | BLKID_FOUND_NOTHING), None, None) if exit.errors.is_empty() => Ok(None),
+            (Some(0), None, None) if exit.errors.is_empty() && value("PART_ENTRY_").is_some() => Ok(None),
+            // BusyBox's ignores the options, and succeeds whatever the device holds.
+            (Some(0), None, None) if exit.errors.is_empty() => {
+                Err(format!("blkid did not tell what is on {}; install the blkid of util-linux", path.display()))
+            }
             _ => Err(format!("blkid failed to tell what is on {}: {}", path.display(), exit.errors.trim())),
         }
     }
@@ -225,6 +230,8 @@ mod tests {
             ((0, "PTTYPE=gpt"), None, false, "blkid"),
             ((2, ""), None, true, "blkid"),
             ((8, ""), None, false, "blkid"),
+            ((0, r#"/dev/sdb: UUID="1" TYPE="ext4""#), None, false, "blkid"),
+            ((0, ""), None, false, "blkid"),
         ];
         for (blkid, fs_type, read_only, expected) in cases {
             let programs = Arc::new(FakePrograms { blkid, ..Default::default() });
