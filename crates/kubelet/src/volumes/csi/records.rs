@@ -148,7 +148,10 @@ impl Records {
         (volume.name, volume.claim) = (source.name.clone(), source.claim.clone());
         let reserved = Publication { pod_uid: pod_uid.to_owned(), read_only: source.read_only, state: State::Reserved };
         volume.publications.entry(target.to_owned()).or_insert(reserved);
-        Ok(is_attachable && !std::mem::replace(&mut volume.is_attachable, true))
+        // A CSIDriver that is created later may say that there is nothing to attach. A volume that may be mounted stays in use.
+        let may_be_mounted = volume.staging_path.is_some() || volume.publications.values().any(|it| it.state != State::Reserved);
+        let is_attachable = is_attachable || (volume.is_attachable && may_be_mounted);
+        Ok(std::mem::replace(&mut volume.is_attachable, is_attachable) != is_attachable)
     }
 
     /// Forgets a publication, with the failures of its operations.

@@ -341,6 +341,18 @@ async fn a_block_volume_that_needs_no_attach_is_published_as_a_device() {
 }
 
 #[tokio::test]
+async fn a_volume_that_waited_for_a_needless_attach_is_no_longer_in_use() {
+    let Some(host) = Host::new() else { return };
+    host.api.merge("nodes/w1", &json!({"status": null}));
+    let (agent, pod) = (host.start().await, pod_with_claim("u", None));
+    interrupt(agent.set_up(&pod), eventually("it is in use", || agent.in_use() == [VOLUME])).await;
+
+    host.api.put(CSI_DRIVER, json!({"spec": {"attachRequired": false}}));
+    agent.set_up(&pod).await.unwrap();
+    assert!(agent.in_use().is_empty());
+}
+
+#[tokio::test]
 async fn a_claim_is_expanded_before_its_pod_starts_and_while_it_runs() {
     let Some(host) = Host::new() else { return };
     let resize = |size: &str| {
