@@ -132,7 +132,13 @@ impl VolumeManager {
         let unmount = move || subpath::release_all(&directory).and_then(|()| mount::unmount_below(&mounts));
         deadline::run(&pod_dir, unmount).await.map_err(Error::io("unmount the volumes in", &pod_dir))?;
         // Before the directory goes, because that is how a restarted kubelet finds a deleted pod.
-        self.csi.tear_down(pod_uid).await.map_err(Error::Invalid)?;
+        if let Err(message) = self.csi.tear_down(pod_uid).await {
+            // A driver that is away must not keep the disk full: its own pod may have been evicted too.
+            let empty_dirs = self.volumes_dir(pod_uid).join(plugins::EMPTY_DIR_DIRECTORY);
+            let failed = Error::io("remove", &empty_dirs);
+            blocking(move || remove_tree(&empty_dirs)).await.map_err(failed)?;
+            return Err(Error::Invalid(message));
+        }
         let failed = Error::io("remove", &tree);
         blocking(move || remove_tree(&tree)).await.map_err(failed)
     }

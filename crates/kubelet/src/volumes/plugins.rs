@@ -19,6 +19,9 @@ use crate::context::Context;
 use crate::pod::env::DownwardValues;
 use crate::size_limit::SizeLimit;
 
+/// The directory of `emptyDir` volumes, below a pod's `volumes`.
+pub(super) const EMPTY_DIR_DIRECTORY: &str = "kubernetes.io~empty-dir";
+
 /// Sets up one type of volume. There is no teardown method: a plugin keeps its state below the pod's `volumes` or in the records of
 /// CSI, which the manager cleans up, also for a pod whose spec is no longer known.
 #[async_trait::async_trait]

@@ -265,8 +265,10 @@ async fn a_pod_stays_until_its_volume_is_unpublished_and_foreign_files_are_kept(
     let agent = host.start().await;
     let target = agent.set_up(&pod_with_claim("u", None)).await.unwrap().path;
     host.fail("unpublish", Fault::Refuse(Code::Internal));
+    let scratch = host.config.pod_dir("u").join("volumes/kubernetes.io~empty-dir/scratch/file");
+    write(&scratch, "");
     agent.context.volumes.remove_pod("u").await.unwrap_err();
-    assert!(host.config.pod_dir("u").exists() && target.join("row").exists());
+    assert!(host.config.pod_dir("u").exists() && target.join("row").exists() && !scratch.exists());
 
     mount::unmount(&target).unwrap();
     let files = [target.join("beneath-the-mount"), host.config.kubelet_dir.join("pods/of-another-kubelet/file")];

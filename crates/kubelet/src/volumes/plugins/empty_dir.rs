@@ -6,7 +6,7 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
 
-use super::{Plugin, SetUp, set_up_failed};
+use super::{EMPTY_DIR_DIRECTORY, Plugin, SetUp, set_up_failed};
 use crate::pod::resources;
 use crate::volumes::ownership::FsGroup;
 use crate::volumes::{MountedVolume, VolumeKind, io_failed, mount, set_mode};
@@ -22,7 +22,7 @@ enum Medium {
 #[async_trait::async_trait]
 impl Plugin for EmptyDir<'_> {
     fn directory_name(&self) -> &'static str {
-        "kubernetes.io~empty-dir"
+        EMPTY_DIR_DIRECTORY
     }
 
     async fn set_up(&self, request: &SetUp<'_>) -> Result<MountedVolume, String> {
