@@ -5,13 +5,24 @@ use std::path::{Path, PathBuf};
 
 use crate::config::KubeletConfig;
 use crate::error::{Error, Result};
+use crate::runtime::api::NAMESPACE;
 use crate::runtime::processes::Shim;
 use crate::volumes::{remove_tree, set_mode};
+
+/// The directory of tasks, both in containerd's state and in its root. A task's link `work` leads from the first to the second.
+const TASKS: &str = "io.containerd.runtime.v2.task";
 
 /// Returns the state directory, which is in the run directory. Earlier releases had it in the data directory, and it stays there for as long
 /// as pods use it.
 pub fn prepare(config: &KubeletConfig, shims: &[Shim]) -> Result<PathBuf> {
     let (current, earlier) = (config.run_dir.join("containerd"), config.containerd_dir().join("state"));
+    if let Some(other) = foreign_task(&current, &config.containerd_root()) {
+        return Err(Error::Invalid(format!(
+            "--run-dir {} holds the containers of an agent with another data directory ({}); give another one, or reboot to end them",
+            config.run_dir.display(),
+            other.display()
+        )));
+    }
     for directory in [&config.run_dir, &current] {
         std::fs::create_dir_all(directory).and_then(|()| set_mode(directory, 0o711)).map_err(Error::io("create", directory))?;
     }
@@ -25,6 +36,15 @@ pub fn prepare(config: &KubeletConfig, shims: &[Shim]) -> Result<PathBuf> {
         tracing::warn!(path = %earlier.display(), %error, "failed to remove containerd's earlier state");
     }
     Ok(if earlier.exists() && !is_used(&current) { earlier } else { current })
+}
+
+/// The work directory of a task in `state` that belongs to a containerd with another root. A containerd that starts takes over
+/// every task in its state directory, and cleans up those that it cannot load.
+fn foreign_task(state: &Path, root: &Path) -> Option<PathBuf> {
+    let bundles = std::fs::read_dir(state.join(TASKS).join(NAMESPACE)).ok()?;
+    let mut work_dirs = bundles.flatten().filter_map(|bundle| bundle.path().join("work").canonicalize().ok());
+    let own = root.join(TASKS).canonicalize().ok();
+    work_dirs.find(|work| own.as_ref().is_none_or(|own| !work.starts_with(own)))
 }
 
 /// Whether every user may pass through to `directory`. In a user namespace, runc opens a container's root file system without privileges.
@@ -51,5 +71,20 @@ mod tests {
 
         assert_eq!(prepare(&config, &[]).unwrap(), config.run_dir.join("containerd"));
         assert!(!earlier.exists() && !runc.exists());
+    }
+
+    #[test]
+    fn a_run_directory_with_another_agents_containers_is_refused() {
+        let root = tempfile::tempdir().unwrap();
+        let first = crate::testing::config(&root.path().join("first"));
+        let second = KubeletConfig { run_dir: first.run_dir.clone(), ..crate::testing::config(&root.path().join("second")) };
+        let [bundle, work] = [prepare(&first, &[]).unwrap(), first.containerd_root()].map(|it| it.join(TASKS).join(NAMESPACE).join("a"));
+        for directory in [&bundle, &work] {
+            std::fs::create_dir_all(directory).unwrap();
+        }
+        std::os::unix::fs::symlink(&work, bundle.join("work")).unwrap();
+
+        prepare(&first, &[]).unwrap();
+        assert!(prepare(&second, &[]).unwrap_err().to_string().contains("another data directory"));
     }
 }
