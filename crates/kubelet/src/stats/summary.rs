@@ -79,8 +79,8 @@ fn outline(context: &Context, snapshot: &Snapshot) -> Value {
     node["nodeName"] = context.config.node_name.as_str().into();
     node["systemContainers"] = system_containers(snapshot).map(|(name, usage)| container(name, usage)).collect();
     let pods = snapshot.pods.iter().map(|stats| {
-        let (mut pod, uid) = (usage(&stats.usage), context.sources.api_uid(&stats.pod));
-        let uid = uid.as_deref().unwrap_or(spec::uid(&stats.pod));
+        // As upstream, a static pod has its own UID here, which is in its mirror pod's annotation.
+        let (mut pod, uid) = (usage(&stats.usage), spec::uid(&stats.pod));
         pod["podRef"] = json!({"name": spec::name(&stats.pod), "namespace": spec::namespace(&stats.pod), "uid": uid});
         pod["containers"] = stats.containers.iter().map(|stats| container(&stats.name, &stats.usage)).collect();
         pod
