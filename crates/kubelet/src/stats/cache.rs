@@ -15,7 +15,7 @@ const AGE_PER_COST: u32 = 10;
 pub struct Freshness {
     /// An older value is measured again. With zero, every value is.
     pub max_age: Duration,
-    /// After this the caller gets the previous value, and the measurement goes on for the next caller.
+    /// After this the caller gets the previous value, or none if `max_age` is zero. The measurement goes on for the next caller.
     pub deadline: Instant,
 }
 
@@ -62,7 +62,9 @@ impl<T: Default + Send + Sync + 'static> Cache<T> {
             });
             let _ = task.await;
         };
-        let _ = tokio::time::timeout_at(freshness.deadline, refresh).await;
+        if tokio::time::timeout_at(freshness.deadline, refresh).await.is_err() && freshness.max_age.is_zero() {
+            return None;
+        }
         slot.last.lock().as_ref().map(|last| last.value.clone())
     }
 
@@ -86,6 +88,6 @@ mod tests {
             cache.get("a", Freshness::new(Duration::from_secs(max_age), Duration::from_secs(5)), measure).await.map(|value| *value)
         };
         assert_eq!([get(10, 1, 0).await, get(10, 2, 0).await, get(0, 3, 0).await], [Some(1), Some(1), Some(3)]);
-        assert_eq!([get(0, 4, 12).await, get(0, 5, 0).await, get(1, 6, 0).await], [Some(3), Some(3), Some(4)]);
+        assert_eq!([get(0, 4, 12).await, get(1, 5, 0).await, get(1, 6, 0).await], [None, Some(3), Some(4)]);
     }
 }

@@ -5,11 +5,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
-use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use k8s_openapi::jiff::Timestamp;
 use procfs_core::process::MountInfo;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 use tricorn_proto::cri;
 
 use super::cache::Cache;
@@ -139,7 +138,7 @@ pub async fn local(context: &Arc<Context>, pods: Vec<(Arc<Pod>, Arc<Observed>)>,
         let measure = measure_local(context.clone(), pod.clone(), observed, mounts.clone());
         measurements.push(async move { context.stats.disks.local.get(spec::uid(&pod), freshness, measure).await });
     }
-    futures::stream::iter(measurements).buffered(CONCURRENT_PODS).collect().await
+    run_few_at_once(measurements).await
 }
 
 /// The usage of each pod's other volumes, in order.
@@ -150,7 +149,19 @@ pub async fn external(context: &Arc<Context>, pods: Vec<Arc<Pod>>, freshness: Fr
         let measure = async move { ExternalUsage { volumes: measure_volumes(&owned, &pod, false).await, time: Timestamp::now() } };
         measurements.push(async move { context.stats.disks.external.get(&uid, freshness, measure).await });
     }
-    futures::stream::iter(measurements).buffered(CONCURRENT_PODS).collect().await
+    run_few_at_once(measurements).await
+}
+
+/// Unlike in a buffered stream, a slow pod does not keep those after it from being measured before the deadline.
+async fn run_few_at_once<F: Future>(measurements: Vec<F>) -> Vec<F::Output> {
+    let (permits, mut limited) = (&Semaphore::new(CONCURRENT_PODS), Vec::new());
+    for measurement in measurements {
+        limited.push(async move {
+            let _permit = permits.acquire().await;
+            measurement.await
+        });
+    }
+    futures::future::join_all(limited).await
 }
 
 fn is_local(volume: &Volume) -> bool {
@@ -218,7 +229,21 @@ fn reported(usage: &cri::FilesystemUsage) -> Used {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use tokio::time::{Instant, sleep};
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_pod_does_not_delay_the_others() {
+        let start = Instant::now();
+        let measure = |seconds| async move {
+            sleep(Duration::from_secs(seconds)).await;
+            start.elapsed().as_secs()
+        };
+        assert_eq!(run_few_at_once([60, 1, 1, 1, 1, 1].map(measure).into()).await, [60, 1, 1, 1, 2, 2]);
+    }
 
     #[test]
     fn a_containers_writable_layer_is_found_in_the_mount_table() {
