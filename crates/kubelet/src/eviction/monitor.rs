@@ -81,11 +81,16 @@ impl Monitor {
 
     /// Waits for the next measurement, which is due at once when the evicted pod has stopped.
     async fn wait(&mut self, interval: Duration) {
-        let Some(stopping) = &self.stopping else { return tokio::time::sleep(interval).await };
+        let Some(stopping) = &mut self.stopping else { return tokio::time::sleep(interval).await };
         if tokio::time::timeout(interval, stopping.worker.stopped()).await.is_ok() {
             self.stopping = None;
             self.pause_for_disk(DISK_RELEASE_TIME);
         } else if Instant::now() >= stopping.deadline {
+            // Without the runtime the next pod would not stop either, and all would be evicted in turn.
+            if container_ids(&self.context).await.is_none() {
+                stopping.deadline = Instant::now() + STOP_TIMEOUT;
+                return;
+            }
             let pod = stopping.worker.pod();
             tracing::warn!(pod = spec::display(&pod), "an evicted pod has not stopped in time");
             self.stuck.insert(spec::uid(&pod).to_owned());
@@ -121,23 +126,18 @@ impl Monitor {
         self.context.recorder.event_about(node, EventKind::Warning, "EvictionThresholdMet", message);
     }
 
-    /// Removes dead containers and unused images, and returns the shortage that remains.
+    /// Removes dead containers and unused images, and returns the shortage that remains. No pod is evicted before the runtime has had its turn.
     async fn collect_garbage(&mut self) -> Option<Shortage> {
-        let before = self.container_ids().await;
+        let before = container_ids(&self.context).await?;
         if let Err(error) = images::gc::reclaim(&self.context).await {
             tracing::warn!(%error, "failed to remove unused images and containers under disk pressure");
         }
         let remaining = self.assess().await.shortage?;
-        if before.is_subset(&self.container_ids().await) {
+        if before.is_subset(&container_ids(&self.context).await?) {
             return Some(remaining);
         }
         tokio::time::sleep(DISK_RELEASE_TIME).await;
         self.assess().await.shortage
-    }
-
-    async fn container_ids(&self) -> HashSet<String> {
-        let listed = self.context.cri.list_containers("the node", Default::default()).await.unwrap_or_default();
-        listed.containers.into_iter().map(|container| container.id).collect()
     }
 
     /// Returns whether there was a pod to evict.
@@ -160,6 +160,12 @@ impl Monitor {
         self.stopping = Some(Stopping { worker, is_hard, deadline: Instant::now() + grace_period + STOP_TIMEOUT });
         true
     }
+}
+
+/// `None` if the runtime does not answer.
+async fn container_ids(context: &Context) -> Option<HashSet<String>> {
+    let listed = context.cri.list_containers("the node", Default::default()).await.ok()?;
+    Some(listed.containers.into_iter().map(|container| container.id).collect())
 }
 
 #[cfg(test)]
@@ -209,6 +215,10 @@ mod tests {
 
         let mut monitor = Monitor::new(context.clone(), Condition::Disk, Instant::now()).unwrap();
         let shortage = monitor.assess().await.shortage.unwrap();
+        runtime.fail("ListContainers", tonic::Status::unavailable("down"));
+        monitor.relieve(shortage).await;
+        assert!(monitor.stopping.is_none(), "no image could be removed first");
+        runtime.update(|state| state.failures.clear());
         monitor.relieve(shortage).await;
         assert!(!monitor.may_act_on(&shortage), "the evicted pod is still stopping");
         monitor.wait(Duration::from_secs(10)).await;
