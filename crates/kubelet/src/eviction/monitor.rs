@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use k8s_openapi::api::core::v1::ObjectReference;
 use tokio::time::Instant;
 use tricorn_client::EventKind;
@@ -133,11 +134,19 @@ impl Monitor {
             tracing::warn!(%error, "failed to remove unused images and containers under disk pressure");
         }
         let remaining = self.assess().await.shortage?;
-        if before.is_subset(&container_ids(&self.context).await?) {
+        if before.is_subset(&container_ids(&self.context).await?) && !self.is_cleaning_up() {
             return Some(remaining);
         }
         tokio::time::sleep(DISK_RELEASE_TIME).await;
         self.assess().await.shortage
+    }
+
+    /// Whether a pod that has ended, as by exceeding its own limit, still has files that are about to be deleted.
+    fn is_cleaning_up(&self) -> bool {
+        stats::workers(&self.context).iter().any(|worker| {
+            let pod = worker.local_pod();
+            spec::is_terminal(&pod) && !self.stuck.contains(spec::uid(&pod)) && worker.stopped().now_or_never().is_none()
+        })
     }
 
     /// Returns whether there was a pod to evict.
@@ -152,7 +161,11 @@ impl Monitor {
         else {
             return false;
         };
-        let is_hard = shortage.is_hard();
+        // The ranking can take a minute. Meanwhile the pod that caused the shortage may have ended, or freed what it used.
+        if self.assess().await.shortage.is_none_or(|current| current.threshold != shortage.threshold) {
+            return true;
+        }
+        let (context, is_hard) = (&self.context, shortage.is_hard());
         let grace_period = if is_hard { Duration::ZERO } else { context.config.eviction.max_pod_grace_period };
         let message = ranking::message(shortage, &pod, &consumption);
         let termination = Termination { reason: REASON.into(), message, max_grace_period: Some(grace_period), is_disruption: true };
@@ -175,7 +188,7 @@ mod tests {
 
     use super::*;
     use crate::cri::fake::FakeRuntime;
-    use crate::eviction::{EvictionConfig, EvictionFlags};
+    use crate::eviction::{Amount, EvictionConfig, EvictionFlags};
     use crate::testing;
 
     struct Cgroups(String);
@@ -219,6 +232,9 @@ mod tests {
         monitor.relieve(shortage).await;
         assert!(monitor.stopping.is_none(), "no image could be removed first");
         runtime.update(|state| state.failures.clear());
+        let mut past = shortage;
+        past.threshold.amount = Amount::Percent(1.0);
+        assert!(monitor.evict_one(&past).await && monitor.stopping.is_none(), "that threshold is no longer met");
         monitor.relieve(shortage).await;
         assert!(!monitor.may_act_on(&shortage), "the evicted pod is still stopping");
         monitor.wait(Duration::from_secs(10)).await;
