@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use tricorn_proto::cri;
 
-pub use mounts::is_recursive_read_only;
+pub use mounts::{is_recursive_read_only, writable_files};
 
 use super::{env, labels, security, spec};
 use crate::context::Context;

@@ -15,7 +15,7 @@ use super::cache::Cache;
 pub use super::cache::Freshness;
 use crate::context::Context;
 use crate::pod::observed::Observed;
-use crate::pod::spec;
+use crate::pod::{container, spec};
 use crate::volumes::{self, VolumeUsage};
 
 /// How many pods are measured at once.
@@ -74,6 +74,8 @@ pub struct LocalUsage {
     pub containers: Vec<ContainerDisk>,
     /// The volumes that live and end with the pod.
     pub volumes: Vec<VolumeUsage>,
+    /// Its `/etc/hosts` and termination messages.
+    pub files: Used,
 }
 
 impl LocalUsage {
@@ -86,7 +88,7 @@ impl LocalUsage {
     pub fn logs_and_volumes(&self) -> Used {
         let volumes = self.volumes.iter().filter(|volume| volume.is_ephemeral_storage);
         let volumes = volumes.map(|volume| Used { bytes: volume.used_bytes, inodes: volume.inodes_used });
-        self.containers.iter().map(|container| container.logs).chain(volumes).sum()
+        self.containers.iter().map(|container| container.logs).chain(volumes).chain([self.files]).sum()
     }
 
     /// The pod's ephemeral storage.
@@ -182,14 +184,20 @@ async fn measure_volumes(context: &Context, pod: &Pod, local: bool) -> Vec<Volum
 
 async fn measure_local(context: Arc<Context>, pod: Arc<Pod>, observed: Arc<Observed>, mounts: Mounts) -> LocalUsage {
     let logs = context.config.pod_log_dir(spec::namespace(&pod), spec::name(&pod), spec::uid(&pod));
+    let files = container::writable_files(&context.config, spec::uid(&pod), &observed);
+    let (measured, files) = super::blocking(&context, move |_| (measure_containers(&observed, &logs, &mounts), measure_files(files))).await;
     let mut containers = Vec::new();
-    for (mut container, unmeasured_id) in super::blocking(&context, move |_| measure_containers(&observed, &logs, &mounts)).await {
+    for (mut container, unmeasured_id) in measured {
         if let Some(id) = unmeasured_id {
             container.layer = reported_layer(&context, id).await.unwrap_or_default();
         }
         containers.push(container);
     }
-    LocalUsage { containers, volumes: measure_volumes(&context, &pod, true).await, time: Timestamp::now() }
+    LocalUsage { containers, files, volumes: measure_volumes(&context, &pod, true).await, time: Timestamp::now() }
+}
+
+fn measure_files(paths: impl IntoIterator<Item = PathBuf>) -> Used {
+    paths.into_iter().filter_map(|path| path.symlink_metadata().ok()).map(|file| Used { bytes: file.blocks() * 512, inodes: 1 }).sum()
 }
 
 /// Each container, and its ID if its layer could not be measured here. The runtime's own figure is only the fallback: it can be ten
@@ -199,7 +207,7 @@ fn measure_containers(observed: &Observed, pod_logs: &Path, mounts: &str) -> Vec
     newest
         .map(|instance| {
             let files = std::fs::read_dir(pod_logs.join(&instance.name)).into_iter().flatten().flatten();
-            let logs = files.filter_map(|file| file.metadata().ok()).map(|file| Used { bytes: file.blocks() * 512, inodes: 1 }).sum();
+            let logs = measure_files(files.map(|file| file.path()));
             let layer = upper_directory(mounts, &instance.id).and_then(|upper| volumes::directory_usage(&upper).ok());
             let (bytes, inodes) = layer.unwrap_or_default();
             // An instance that failed may have filled the disk first. Its layer is no longer mounted, but still there.

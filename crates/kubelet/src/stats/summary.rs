@@ -226,12 +226,14 @@ mod tests {
         let logs = context.config.pod_log_dir("shop", "web", "u").join("app");
         std::fs::create_dir_all(&logs).unwrap();
         std::fs::write(logs.join("0.log"), "text").unwrap();
+        std::fs::create_dir_all(context.config.pod_dir("u")).unwrap();
+        std::fs::write(context.config.pod_dir("u").join("etc-hosts"), "text").unwrap();
         let summary = with_details(&context, snapshot).await;
         for (pointer, expected) in [
             ("/node/nodeName", json!("w1")),
             ("/pods/0/podRef", json!({"name": "web", "namespace": "shop", "uid": "u"})),
             ("/pods/0/process_stats/process_count", json!(1)),
-            ("/pods/0/ephemeral-storage/inodesUsed", json!(1)),
+            ("/pods/0/ephemeral-storage/inodesUsed", json!(2)),
             ("/pods/0/containers/0/startTime", json!("1970-01-01T00:16:40Z")),
             ("/pods/0/containers/0/cpu/usageCoreNanoSeconds", json!(1_500_000_000)),
             ("/pods/0/containers/0/cpu/psi/some/avg10", json!(0.1)),

@@ -8,12 +8,22 @@ use k8s_openapi::api::core::v1::{Pod, VolumeMount};
 use tricorn_proto::cri;
 
 use super::{ContainerInputs, termination_path};
+use crate::config::KubeletConfig;
 use crate::context::Context;
 use crate::error::{Error, Result};
+use crate::pod::observed::Observed;
 use crate::pod::{dns, spec, start, termination_message};
 use crate::volumes;
 
 const HOSTS_PATH: &str = "/etc/hosts";
+/// Its source in the pod's directory.
+const HOSTS_FILE: &str = "etc-hosts";
+
+/// The files outside its volumes and layers that a pod can write to: `/etc/hosts` and the termination messages.
+pub fn writable_files(config: &KubeletConfig, uid: &str, observed: &Observed) -> Vec<PathBuf> {
+    let messages = observed.containers.iter().map(|instance| termination_message::host_path(config, uid, &instance.name, instance.attempt));
+    messages.chain([config.pod_dir(uid).join(HOSTS_FILE)]).collect()
+}
 
 /// Whether the mounts below a volume mount are read-only too.
 pub fn is_recursive_read_only(context: &Context, pod: &Pod, mount: &VolumeMount) -> bool {
@@ -78,7 +88,7 @@ fn volume_mounts(inputs: &ContainerInputs<'_>, variables: &BTreeMap<String, Stri
 
 fn write_hosts_file(inputs: &ContainerInputs<'_>) -> Result<PathBuf> {
     let config = &inputs.context.config;
-    let file = config.pod_dir(spec::uid(inputs.pod)).join("etc-hosts");
+    let file = config.pod_dir(spec::uid(inputs.pod)).join(HOSTS_FILE);
     let text = dns::hosts(config, inputs.pod, inputs.addresses, || std::fs::read_to_string(HOSTS_PATH).unwrap_or_default());
     // Running containers have this file mounted, and would briefly see it empty if it were rewritten. They can also write to it, so the
     // read is bounded.
