@@ -145,13 +145,13 @@ fn tail_offset(file: &mut File, lines: usize) -> io::Result<u64> {
 
 /// The oldest file of a log that is newer than the one with this inode.
 fn next_file(path: &Path, inode: u64) -> io::Result<File> {
-    // Opened before the listing: if it is rotated meanwhile, the listing has it.
-    let current = File::open(path)?;
+    // Opened before the listing: if it is rotated meanwhile, the listing has it. It is missing in the middle of a rotation.
+    let current = File::open(path);
     let old = old_files(path)?;
     let read = old.iter().position(|old| std::fs::metadata(old).is_ok_and(|metadata| metadata.ino() == inode));
     match old.get(read.map_or(0, |read| read + 1)) {
         Some(next) => File::open(next),
-        None => Ok(current),
+        None => current,
     }
 }
 
@@ -199,6 +199,13 @@ mod tests {
             Box::pin(std::future::ready(first))
         });
         assert_eq!(sent(path, LogOptions { follow: true, ..Default::default() }, running).await, "one\ntwo\nthree\n");
+    }
+
+    #[test]
+    fn the_next_file_is_found_in_the_middle_of_a_rotation() {
+        let directory = tempfile::tempdir().unwrap();
+        let [read, next] = ["0.log.1", "0.log.2"].map(|name| File::create(directory.path().join(name)).unwrap().metadata().unwrap().ino());
+        assert_eq!(next_file(&directory.path().join("0.log"), read).unwrap().metadata().unwrap().ino(), next);
     }
 
     #[tokio::test]
