@@ -54,15 +54,3 @@ pub(super) fn node_info(config: &KubeletConfig, runtime: &RuntimeInfo) -> NodeSy
         swap: (swap_bytes > 0).then_some(NodeSwapStatus { capacity: Some(swap_bytes) }),
     }
 }
-
-/// `MemAvailable` in bytes.
-pub fn available_memory_bytes() -> i64 {
-    let text = read("/proc/meminfo");
-    let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
-    line.and_then(|rest| rest.split_whitespace().next()?.parse::<i64>().ok()).unwrap_or_default() * 1024
-}
-
-/// The free share of the kubelet's file system, in thousandths.
-pub fn free_storage_permille(config: &KubeletConfig) -> u64 {
-    nix::sys::statvfs::statvfs(&config.root_dir).map_or(1000, |stat| stat.blocks_available() * 1000 / stat.blocks().max(1))
-}

@@ -176,6 +176,10 @@ impl NodeFlags {
         config.local_storage_dir = absolute(&self.local_storage_dir.unwrap_or_else(|| data_dir.join("storage")))?;
         config.kubelet_dir = absolute(&self.kubelet_dir)?;
         config.run_dir = absolute(&self.run_dir)?;
+        ensure!(
+            !["/run", "/var/run"].iter().any(|shared| config.run_dir == Path::new(shared)),
+            "--run-dir needs a directory of its own, such as /run/tricorn: the host's containerd has its state in /run/containerd"
+        );
         config.resolv_conf = self.resolv_conf;
         config.allowed_unsafe_sysctls = self.allowed_unsafe_sysctls;
         config.pod_logs_dir = absolute(&self.pod_logs_dir)?;
@@ -348,6 +352,7 @@ mod tests {
             "--container-log-max-size 10m",
             "--shutdown-grace-period-critical-pods 1m",
             "--cgroup-driver other",
+            "--run-dir /run/",
             "--runc /usr/sbin/runc",
         ] {
             let (flag, message) = (line.split(' ').next().unwrap(), format!("{:#}", config(line).unwrap_err()));
