@@ -229,9 +229,9 @@ impl<'a> Planner<'a> {
             .filter(|code| !spec::should_restart(self.input.pod, pod_container, *code) && !self.was_interrupted(pod_container, instance))
     }
 
-    /// Whether a container did not end by itself, so that its exit code says nothing about its work.
+    /// Whether a container did not end by itself, and runs again whatever its exit code.
     fn was_interrupted(&self, pod_container: &PodContainer, instance: &ContainerInstance) -> bool {
-        self.input.sync_state.killed.contains(&instance.id) || (instance.is_lost() && pod_container.role != Role::Ephemeral)
+        self.input.sync_state.killed.contains(&instance.id) || (instance.is_lost() && self.restarts_on_failure(pod_container))
     }
 
     /// Whether a container is restarted after the kubelet has killed it for a failure.

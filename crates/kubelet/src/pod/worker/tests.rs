@@ -254,3 +254,14 @@ async fn a_container_that_vanishes_is_restarted_and_counted() {
     let status = node.until("the restart", |status| container(status, "/restartCount") == 1).await;
     assert_eq!(container(&status, "/lastState/terminated/reason"), "ContainerStatusUnknown");
 }
+
+#[tokio::test]
+async fn a_container_that_vanishes_fails_a_pod_that_may_not_restart() {
+    let node = Node::run(json!({"restartPolicy": "Never", "containers": [{"name": "app"}]})).await;
+    node.until_ready().await;
+    node.runtime.update(|state| state.containers.clear());
+    node.worker.wake();
+    let status = node.until("the failure", |status| status["phase"] == "Failed").await;
+    assert_eq!(container(&status, "/state/terminated/reason"), "ContainerStatusUnknown");
+    assert_eq!(node.runtime.calls("StartContainer"), ["app"]);
+}
