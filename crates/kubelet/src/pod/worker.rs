@@ -99,6 +99,8 @@ struct Worker {
     backoff_messages: HashMap<String, String>,
     /// Whether the current run of failed syncs has been logged.
     warned_sync: bool,
+    /// The same for failures to attach the pod to the network.
+    warned_attach: bool,
 }
 
 /// What to do after a sync or an action.
@@ -145,6 +147,7 @@ impl Worker {
             resize_retry_at: None,
             backoff_messages: HashMap::new(),
             warned_sync: false,
+            warned_attach: false,
         }
     }
 
@@ -232,7 +235,7 @@ impl Worker {
         self.sync_refresher(&plan, inputs_changed);
         self.save_checkpoint();
         let resized = self.resize(&pod_containers, &plan).await;
-        let attached = self.sync_network().await;
+        self.sync_network().await;
         let executed = self.execute(&pod_containers, &observed, &plan).await;
         let kind = match (plan.terminating, is_first, is_update) {
             (true, ..) => "kill",
@@ -242,7 +245,7 @@ impl Worker {
         };
         metrics::record(Event::PodSync(kind, began.elapsed()));
         let next = match executed? {
-            Next::Wait => attached.map(|()| resized)?,
+            Next::Wait => resized,
             next => next,
         };
         Ok((next, self.next_sync_time(&plan)))
@@ -297,7 +300,10 @@ impl Worker {
         let left = |wake: Timestamp| Duration::try_from(wake.duration_since(Timestamp::now())).unwrap_or_default();
         let planned = plan.wake.map(|wake| now + left(wake).min(RESYNC_INTERVAL) + Duration::from_millis(5));
         let exit_poll = self.has_unconfirmed_exit(now).then(|| now + EXIT_POLL_INTERVAL);
-        [planned, exit_poll, self.resize_retry_at].into_iter().flatten().fold(now + RESYNC_INTERVAL, Instant::min)
+        [planned, exit_poll, self.resize_retry_at, self.attachment.retry_at()]
+            .into_iter()
+            .flatten()
+            .fold(now + RESYNC_INTERVAL, Instant::min)
     }
 
     /// Whether CRI has yet to confirm an exit event.

@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
+use tokio::time::Instant;
 use tricorn_client::EventKind::Warning;
 use tricorn_proto::cri;
 
-use super::Worker;
 use super::task::Task;
+use super::{RETRY_DELAY, Worker};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::pod::spec;
@@ -19,7 +20,7 @@ const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// What the node's network was last told about the pod.
 #[derive(Default)]
 pub(super) enum Attachment {
-    /// Nothing, or an attempt failed. It may know the pod by the addresses in its status.
+    /// Nothing. It may know the pod by the addresses in its status.
     #[default]
     Unknown,
     /// The pod has no running sandbox.
@@ -28,20 +29,31 @@ pub(super) enum Attachment {
     Attaching(String, Task<Result<()>>),
     /// The rules of the sandbox with this ID are in force.
     Attached(String),
+    /// An attempt failed, and the next is due at this time.
+    Failed(Instant),
+}
+
+impl Attachment {
+    pub(super) fn retry_at(&self) -> Option<Instant> {
+        if let Self::Failed(at) = self { Some(*at) } else { None }
+    }
 }
 
 impl Worker {
     /// Tells the network about a new or stopped sandbox.
-    pub(super) async fn sync_network(&mut self) -> Result<()> {
+    pub(super) async fn sync_network(&mut self) {
         let addresses: Vec<IpAddr> = self.observed.addresses().iter().filter_map(|address| address.parse().ok()).collect();
         let sandbox = self.observed.sandbox().filter(|_| !addresses.is_empty() && !spec::host_network(&self.pod));
         let Some(id) = sandbox.map(|sandbox| sandbox.id.clone()) else {
-            self.detach().await;
-            return Ok(());
+            return self.detach().await;
         };
         // The labels of an orphaned pod are unknown, and with them its policies. It starts no container.
         if self.pod.spec.is_none() || matches!(&self.attachment, Attachment::Attached(attached) if *attached == id) {
-            return Ok(());
+            return;
+        }
+        // The end of the failed attempt wakes the worker too.
+        if self.attachment.retry_at().is_some_and(|at| Instant::now() < at) {
+            return;
         }
         let mut task = match std::mem::take(&mut self.attachment) {
             Attachment::Attaching(attaching, task) if attaching == id => task,
@@ -54,15 +66,17 @@ impl Worker {
         let result = if is_awaited { task.result().await } else { task.try_result().await };
         match result {
             None => self.attachment = Attachment::Attaching(id, task),
-            Some(Ok(())) => self.attachment = Attachment::Attached(id),
+            Some(Ok(())) => (self.attachment, self.warned_attach) = (Attachment::Attached(id), false),
             Some(Err(error)) => {
                 if is_awaited {
                     self.event(None, Warning, "NetworkNotReady", error.to_string());
                 }
-                return Err(error);
+                if !std::mem::replace(&mut self.warned_attach, true) {
+                    tracing::warn!(pod = spec::display(&self.pod), %error, "failed to attach a pod to the network; retrying");
+                }
+                self.attachment = Attachment::Failed(Instant::now() + RETRY_DELAY);
             }
         }
-        Ok(())
     }
 
     /// Whether containers may start in the sandbox. If it has had one before, its rules are in force, since they outlive the agent.
@@ -77,7 +91,7 @@ impl Worker {
         match std::mem::replace(&mut self.attachment, Attachment::Detached) {
             Attachment::Detached => return,
             Attachment::Attaching(_, task) => task.cancel().await,
-            Attachment::Unknown | Attachment::Attached(_) => {}
+            Attachment::Unknown | Attachment::Attached(_) | Attachment::Failed(_) => {}
         }
         self.context.network.detach(spec::uid(&self.pod));
     }

@@ -1,7 +1,8 @@
 //! Tests that run a pod from start to end, on a fake runtime and a fake API.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use futures::future::BoxFuture;
 use http_body_util::BodyExt;
 use kube::client::Body;
 use parking_lot::Mutex;
@@ -11,6 +12,7 @@ use tricorn_proto::cri;
 
 use super::*;
 use crate::cri::fake::FakeRuntime;
+use crate::network::{NetworkStatus, NodeNetwork};
 use crate::testing;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -264,4 +266,34 @@ async fn a_container_that_vanishes_fails_a_pod_that_may_not_restart() {
     let status = node.until("the failure", |status| status["phase"] == "Failed").await;
     assert_eq!(container(&status, "/state/terminated/reason"), "ContainerStatusUnknown");
     assert_eq!(node.runtime.calls("StartContainer"), ["app"]);
+}
+
+/// Counts the attempts to attach a pod, which fail at once.
+#[derive(Default)]
+struct BrokenNetwork(AtomicUsize);
+
+impl NodeNetwork for BrokenNetwork {
+    fn status(&self) -> NetworkStatus {
+        NetworkStatus::Ready
+    }
+
+    fn attach<'a>(&'a self, _: &'a Pod, _: &'a [IpAddr], _: Option<&'a std::path::Path>) -> BoxFuture<'a, Result<(), String>> {
+        self.0.fetch_add(1, Ordering::SeqCst);
+        Box::pin(async { Err("broken".into()) })
+    }
+
+    fn detach(&self, _: &str) {}
+}
+
+#[tokio::test]
+async fn a_container_waits_for_its_policies_and_the_attempts_are_paced() {
+    let mut node = Node::run(json!({"containers": [{"name": "app"}]})).await;
+    std::mem::take(&mut node.stop).cancel();
+    node.until("the worker's end", |_| node.worker.is_finished()).await;
+    let (network, began) = (Arc::<BrokenNetwork>::default(), Instant::now());
+    let context = Context { network: network.clone(), ..testing::context(node.context.config.clone(), testing::unreachable_api()) };
+    context.node.send_replace(Some(Arc::default()));
+    node.worker = WorkerHandle::start(Arc::new(context), node.worker.pod(), node.stop.clone());
+    node.until("a second attempt", |_| network.0.load(Ordering::SeqCst) > 1).await;
+    assert!(began.elapsed() >= RETRY_DELAY && node.runtime.calls("CreateContainer").is_empty());
 }
