@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
+use crate::pod::execute;
 use crate::pod::observed::Waiting;
 use crate::pod::spec::{self, Role};
 use crate::pod::worker::{Termination, WorkerHandle};
@@ -157,11 +158,11 @@ async fn stop_containers(context: &Context, handle: &WorkerHandle, period: Durat
         let rank = |name: &str| position(name).filter(|index| pod_containers[*index].role == Role::Sidecar).map(std::cmp::Reverse);
         let first = running().map(|instance| rank(&instance.name)).min();
         let due: Vec<_> = running().filter(|instance| Some(rank(&instance.name)) == first && killed.insert(instance.id.clone())).collect();
-        let address = observed.addresses().first().and_then(|address| address.parse().ok()).filter(|_| !spec::host_network(&pod));
+        let address = execute::pod_address(context, &pod, &observed);
         let grace = deadline.saturating_duration_since(Instant::now());
         let kills = due.into_iter().map(|instance| {
             let pod_container = position(&instance.name).map(|index| &pod_containers[index]);
-            crate::pod::execute::kill(context, &pod, pod_container, &instance.id, grace, address)
+            execute::kill(context, &pod, pod_container, &instance.id, grace, address)
         });
         for error in join_all(kills).await.into_iter().filter_map(Result::err) {
             tracing::warn!(pod = spec::display(&pod), %error, "failed to stop a container before the shutdown");

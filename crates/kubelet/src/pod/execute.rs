@@ -22,6 +22,11 @@ use crate::volumes;
 /// The longest time for a postStart hook other than `sleep`.
 const POST_START_TIMEOUT: Duration = Duration::from_mins(10);
 
+/// The address that a pod's probes and hooks connect to.
+pub fn pod_address(context: &Context, pod: &Pod, observed: &Observed) -> Option<IpAddr> {
+    if spec::host_network(pod) { Some(context.config.node_ip) } else { observed.addresses().first()?.parse().ok() }
+}
+
 /// The running container that a hook is for.
 pub struct HookTarget<'a> {
     /// The kubelet's shared state.

@@ -38,7 +38,7 @@ use super::observe::observe;
 use super::observed::{Observed, SyncState, Waiting};
 use super::plan::{self, Action, Plan};
 use super::spec::{self, PodContainer};
-use super::{phase, status};
+use super::{execute, phase, status};
 use crate::context::Context;
 use crate::error::Result;
 use crate::metrics::{self, Event};
@@ -320,12 +320,8 @@ impl Worker {
         !pending_exits.is_empty()
     }
 
-    /// The address that probes and hooks connect to.
     fn address(&self) -> Option<IpAddr> {
-        if spec::host_network(&self.pod) {
-            return Some(self.context.config.node_ip);
-        }
-        self.observed.addresses().first().and_then(|address| address.parse().ok())
+        execute::pod_address(&self.context, &self.pod, &self.observed)
     }
 
     fn event(&self, container: Option<&str>, kind: EventKind, reason: &str, message: String) {
