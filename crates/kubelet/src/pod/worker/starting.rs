@@ -120,7 +120,7 @@ impl Worker {
                 return Next::Wait;
             }
             Some(_) if !self.may_start() => None,
-            Some(Ok(request)) => self.launch(pod_container, attempt, request).await.err(),
+            Some(Ok(request)) => Box::pin(self.launch(pod_container, attempt, request)).await.err(),
             Some(Err(Unprepared::Request(waiting))) => Some(waiting),
             Some(Err(Unprepared::Image(waiting))) => {
                 image::record_failure(&mut self.sync_state, &pod_container.container, waiting, Timestamp::now());
