@@ -153,12 +153,16 @@ impl Controller {
     /// Deletes an attachment that no pod needs, if that is safe. Returns when to look again.
     async fn detach(&self, id: &VolumeId, attachment: &VolumeAttachment, unneeded_for: Duration) -> Result<Option<Duration>, RequestError> {
         let (name, node_name) = (id.to_string(), &attachment.spec.node_name);
-        if let Detach::Wait(delay) = plan::detach(&name, self.caches.nodes.named(node_name).as_deref(), unneeded_for) {
+        let decide = |node: Option<&Node>| match node {
+            None if self.caches.was_left_unused(attachment) => Detach::Now,
+            _ => plan::detach(&name, node, unneeded_for),
+        };
+        if let Detach::Wait(delay) = decide(self.caches.nodes.named(node_name).as_deref()) {
             return Ok(delay);
         }
         let writing = self.node_writes.lock().await;
         let node = self.objects.get::<Node>(None, node_name).await?;
-        match plan::detach(&name, node.as_ref(), unneeded_for) {
+        match decide(node.as_ref()) {
             // The cache may skip the version that was just read, and then no change would queue the volume.
             Detach::Wait(_) => return Ok(Some(Duration::from_secs(1))),
             Detach::Force => {

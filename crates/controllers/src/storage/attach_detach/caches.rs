@@ -6,6 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use kube::ResourceExt;
+use parking_lot::Mutex;
 use tricorn_client::{Change, Index, Informer, Key, Kind, volumes};
 
 use super::volume::{self, NodeState, VolumeId};
@@ -30,6 +31,8 @@ pub(super) struct Caches {
     attachments_by_volume: Index<VolumeAttachment>,
     attachments_by_node: Index<VolumeAttachment>,
     nodes_by_reported: Index<Node>,
+    /// The names of the attachments whose Node did not use them when it was deleted.
+    left_unused: Arc<Mutex<HashSet<String>>>,
 }
 
 impl Caches {
@@ -47,6 +50,7 @@ impl Caches {
             attachments_by_volume: builder.index(|one: &VolumeAttachment| one.spec.source.persistent_volume_name.iter().cloned().collect()),
             attachments_by_node: builder.index(|one: &VolumeAttachment| vec![one.spec.node_name.clone()]),
             nodes_by_reported: builder.index(|node: &Node| volume::reported(node).map(str::to_owned).collect()),
+            left_unused: Arc::default(),
         };
         this.queue_on(builder, Self::on_node);
         this.queue_on(builder, Self::on_pod);
@@ -88,12 +92,29 @@ impl Caches {
         let name = change.latest().name_any();
         let mut all: Vec<VolumeId> = versions(change).flat_map(volume::reported).filter_map(VolumeId::parse).collect();
         all.extend(self.pods_by_node.get(&name).iter().flat_map(|pod| self.of_pod(pod)));
-        all.extend(self.attachments_by_node.get(&name).iter().filter_map(|attachment| self.of_attachment(attachment)));
+        for attachment in self.attachments_by_node.get(&name) {
+            let Some(id) = self.of_attachment(&attachment) else { continue };
+            let is_unused = |node: &Node| NodeState::of(node).is_managed && !volume::in_use(node).any(|used| used == id.to_string());
+            if matches!(change, Change::Deleted(node) if is_unused(node)) {
+                self.left_unused.lock().insert(attachment.name_any());
+            } else {
+                self.left_unused.lock().remove(&attachment.name_any());
+            }
+            all.push(id);
+        }
         all
     }
 
     fn on_attachment(&self, change: &Change<VolumeAttachment>) -> Vec<VolumeId> {
+        if let Change::Deleted(attachment) = change {
+            self.left_unused.lock().remove(&attachment.name_any());
+        }
         self.of_attachment(change.latest()).into_iter().collect()
+    }
+
+    /// Whether this leader has seen the attachment's Node deleted while it did not use the volume.
+    pub(super) fn was_left_unused(&self, attachment: &VolumeAttachment) -> bool {
+        self.left_unused.lock().contains(&attachment.name_any())
     }
 
     fn of_pod(&self, pod: &Pod) -> Vec<VolumeId> {

@@ -85,6 +85,19 @@ async fn a_volume_moves_only_after_it_is_unmounted_and_detached_or_its_node_is_g
 }
 
 #[tokio::test]
+async fn a_deleted_node_keeps_only_the_volumes_that_it_used() {
+    let h = start("ReadWriteMany").await;
+    add_pod(&h, "mounted", "w1").await;
+    add_pod(&h, "waiting", "w2").await;
+    mount(&h, "w1").await;
+    assert_eq!(attached_nodes(&h).await, ["w1", "w2"]);
+    h.delete::<Node>("w1").await;
+    h.delete::<Node>("w2").await;
+    h.wait_list::<VolumeAttachment>(|all| all.len() < 2).await;
+    assert_eq!(attached_nodes(&h).await, ["w1"]);
+}
+
+#[tokio::test]
 async fn a_shared_volume_is_attached_to_each_managed_node_if_its_driver_requires_that() {
     let h = start("ReadWriteMany").await;
     h.create::<CSIDriver>(json!({"metadata": {"name": "d"}, "spec": {"attachRequired": false}})).await;
