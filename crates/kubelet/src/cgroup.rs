@@ -22,9 +22,9 @@ use crate::error::{Error, Result};
 use crate::metrics::{self, Event};
 
 /// The CFS period.
-pub const CPU_PERIOD_MICROSECONDS: i64 = 100_000;
+pub(crate) const CPU_PERIOD_MICROSECONDS: i64 = 100_000;
 /// The value of a limit that does not restrict.
-pub const UNLIMITED: i64 = i64::MAX;
+pub(crate) const UNLIMITED: i64 = i64::MAX;
 const MIN_SHARES: u64 = 2;
 const MAX_SHARES: u64 = 262_144;
 /// How long killed processes get to leave their cgroup.
@@ -33,7 +33,7 @@ const REMOVAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration
 
 /// The limits of one cgroup. A limit that is `None` is left as it is.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Limits {
+pub(crate) struct Limits {
     /// The relative CPU weight, in cgroup v1 shares.
     pub cpu_shares: Option<u64>,
     /// The CFS quota in microseconds per period.
@@ -47,12 +47,12 @@ pub struct Limits {
 }
 
 /// CPU shares for a request in millicores.
-pub fn shares(milli_cpu: i64) -> u64 {
+pub(crate) fn shares(milli_cpu: i64) -> u64 {
     ((milli_cpu.max(0).saturating_mul(1024) / 1000) as u64).clamp(MIN_SHARES, MAX_SHARES)
 }
 
 /// CPU quota in a period for a limit in millicores; zero is no limit.
-pub fn quota(milli_cpu: i64) -> i64 {
+pub(crate) fn quota(milli_cpu: i64) -> i64 {
     // The kernel's minimum and maximum.
     if milli_cpu <= 0 { 0 } else { milli_cpu.saturating_mul(CPU_PERIOD_MICROSECONDS / 1000).clamp(1000, (1 << 44) - 1) }
 }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
 use tokio::sync::{Notify, watch};
-use tricorn_client::Recorder;
+use tricorn_client::{EventKind, Recorder};
 
 use crate::config::KubeletConfig;
 use crate::cri::Cri;
@@ -23,7 +23,7 @@ use crate::resources::ResourceManager;
 use crate::runtime::RuntimeInfo;
 use crate::shutdown::ShutdownManager;
 use crate::sources::Sources;
-use crate::stats::Stats;
+use crate::stats::{Stats, host};
 use crate::volumes::VolumeManager;
 
 /// The capacity of the machine.
@@ -40,16 +40,10 @@ pub struct Machine {
 impl Machine {
     /// Reads the capacity from the operating system.
     pub fn detect(config: &KubeletConfig) -> Self {
-        let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-        let kilobytes = text
-            .lines()
-            .find_map(|line| line.strip_prefix("MemTotal:"))
-            .and_then(|rest| rest.split_whitespace().next()?.parse::<i64>().ok())
-            .unwrap_or_default();
-        let storage =
-            nix::sys::statvfs::statvfs(&config.root_dir).map(|stat| stat.blocks() as i64 * stat.fragment_size() as i64).unwrap_or_default();
+        let memory_bytes = host::memory().and_then(|memory| memory.limit_bytes).unwrap_or_default() as i64;
+        let storage_bytes = host::Filesystem::of(&config.root_dir).map_or(0, |filesystem| filesystem.capacity_bytes) as i64;
         let processors = std::thread::available_parallelism().map_or(1, usize::from) as i64;
-        Self { milli_cpu: processors * 1000, memory_bytes: kilobytes * 1024, storage_bytes: storage }
+        Self { milli_cpu: processors * 1000, memory_bytes, storage_bytes }
     }
 }
 
@@ -115,7 +109,7 @@ impl Context {
         let machine = Machine::detect(&config);
         Ok(Self {
             objects: ObjectCache::new(&config, client.clone()),
-            volumes: VolumeManager::new(&config, client.clone())?,
+            volumes: VolumeManager::new(&config)?,
             features: NodeFeatures::detect(&config, &runtime),
             sources: Sources::new(&config)?,
             resources: ResourceManager::new(&config, machine, runtime.cgroup_driver)?,
@@ -137,6 +131,14 @@ impl Context {
             network,
             machine,
         })
+    }
+
+    /// Records a warning about the Node.
+    pub fn warn_about_node(&self, reason: &str, message: String) {
+        let name = Some(self.config.node_name.clone());
+        // kubectl finds a node's events by its name in place of its UID.
+        let node = ObjectReference { kind: Some("Node".into()), uid: name.clone(), name, ..Default::default() };
+        self.recorder.event_about(node, EventKind::Warning, reason, message);
     }
 
     /// The values that the downward API needs for a pod.

@@ -28,11 +28,11 @@ use crate::pod::{resources, spec};
 use signal::Condition;
 
 /// The reason in the status and the event of an evicted pod.
-pub const REASON: &str = "Evicted";
+pub(crate) const REASON: &str = "Evicted";
 
 /// The node's pressure conditions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Pressure {
+pub(crate) struct Pressure {
     /// MemoryPressure.
     pub memory: bool,
     /// DiskPressure.
@@ -43,7 +43,7 @@ pub struct Pressure {
 
 /// The state that the eviction loop shares.
 #[derive(Debug, Default)]
-pub struct EvictionManager {
+pub(crate) struct EvictionManager {
     pressure: Mutex<Pressure>,
 }
 
@@ -78,7 +78,7 @@ impl EvictionManager {
 }
 
 /// Watches the signals and evicts, until cancelled.
-pub async fn run(context: Arc<Context>, stop: CancellationToken) {
+pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
     let monitors = [Condition::Memory, Condition::Disk, Condition::Pid].map(|condition| monitor::run(context.clone(), condition));
     stop.run_until_cancelled(futures::future::join(futures::future::join_all(monitors), storage_limits::enforce(context))).await;
 }

@@ -2,14 +2,14 @@
 //! after a power loss.
 
 mod access;
-pub mod archive;
+pub(crate) mod archive;
 pub(crate) mod credentials;
 pub(crate) mod durable;
 pub mod gc;
 mod hosts;
 mod inventory;
 mod origin;
-pub mod pause;
+pub(crate) mod pause;
 mod progress;
 pub(crate) mod pull;
 pub(crate) mod reference;
@@ -17,4 +17,5 @@ pub mod registries;
 mod store;
 
 pub use inventory::{ListedImage, list, remove};
-pub use store::{import, import_pause};
+pub use store::import;
+pub(crate) use store::import_pause;

@@ -3,36 +3,33 @@
 //! registry, the network or the proxy.
 
 pub mod cgroup;
-mod cni;
-pub mod config;
-pub mod context;
-pub mod cri;
-pub mod error;
+mod config;
+mod context;
+mod cri;
+mod error;
 pub mod eviction;
 pub mod images;
 mod kubelet;
-pub mod logs;
-pub mod metrics;
+mod logs;
+mod metrics;
 mod network;
-pub mod node;
-pub mod object_cache;
-pub mod pod;
-pub mod pod_manager;
-pub mod prober;
-mod resolv_conf;
+mod node;
+mod object_cache;
+mod pod;
+mod pod_manager;
+mod prober;
 pub mod resources;
 pub mod runtime;
-pub mod server;
-pub mod shutdown;
-pub mod size_limit;
-pub mod sources;
-pub mod stats;
+mod server;
+mod shutdown;
+mod sources;
+mod stats;
 #[cfg(test)]
 mod testing;
-pub mod volumes;
+mod volumes;
 
 pub use config::KubeletConfig;
 pub use error::{Error, Result};
 pub use kubelet::Kubelet;
 pub use network::{NetworkStatus, NodeNetwork};
-pub use resolv_conf::ResolvConf;
+pub use pod::resolv_conf::ResolvConf;

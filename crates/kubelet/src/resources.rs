@@ -55,7 +55,7 @@ pub struct ResourceConfig {
 
 /// The resources that a pod holds.
 #[derive(Debug, Clone)]
-pub struct Allocation {
+pub(crate) struct Allocation {
     /// The pod, with the allocated requests and limits in its spec.
     pub pod: Arc<Pod>,
     /// Why a resize is not allocated: `Deferred` or `Infeasible`.
@@ -64,7 +64,7 @@ pub struct Allocation {
 
 /// Admits pods by their requests, and keeps their cgroups.
 #[derive(Debug)]
-pub struct ResourceManager {
+pub(crate) struct ResourceManager {
     capacity: Capacity,
     ledger: Mutex<Ledger>,
     /// The ledger's entries, so that they count from the start, before the pods are known.
@@ -125,7 +125,7 @@ impl ResourceManager {
 }
 
 /// Updates the QoS cgroups, removes orphaned pod cgroups and serves device plugins, until cancelled.
-pub async fn run(context: Arc<Context>, stop: CancellationToken) {
+pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
     let work = async {
         tokio::join!(
             upkeep::enforce_allocatable(&context),

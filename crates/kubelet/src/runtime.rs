@@ -1,8 +1,9 @@
 //! The node's container runtime: the agent's own containerd, or another runtime behind a CRI socket.
 
-pub mod api;
+pub(crate) mod api;
+mod cni;
 mod containerd;
-pub mod events;
+pub(crate) mod events;
 mod external;
 mod info;
 mod processes;
@@ -12,9 +13,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use containerd::SNAPSHOTTER;
+pub(crate) use containerd::SNAPSHOTTER;
 pub use external::external_endpoint;
-pub use info::RuntimeInfo;
+pub(crate) use info::RuntimeInfo;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tricorn_proto::cri;
@@ -35,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A runtime that answers. The agent's own has the pause image and the imported archives.
 #[derive(Debug)]
-pub struct Runtime {
+pub(crate) struct Runtime {
     /// What it is and can do.
     pub info: RuntimeInfo,
     containerd: Option<Containerd>,
@@ -55,7 +56,7 @@ impl Runtime {
 
     async fn start_containerd(config: &KubeletConfig, cri: &Cri) -> Result<Self> {
         external::record_endpoint(config)?;
-        crate::cni::remove_corrupt_results();
+        cni::remove_corrupt_results();
         let (containerd, info) = Containerd::start(config, Driver::choose(config)?, cri).await?;
         let socket = config.containerd_socket();
         images::durable::drop_unsynced(&socket).await?;
@@ -81,7 +82,7 @@ impl Runtime {
 }
 
 /// Syncs the layers and ends the leaked shims of the agent's own containerd, until cancelled.
-pub async fn run(context: Arc<Context>, stop: CancellationToken) {
+pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
     if context.config.runtime_endpoint.is_none() {
         let upkeep = futures::future::join(images::durable::keep_synced(&context.config), shims::keep_ending_leaked(&context));
         stop.run_until_cancelled(upkeep).await;

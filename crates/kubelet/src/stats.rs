@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-pub use snapshot::{ContainerStats, PodStats, Snapshot, Usage, pod_stats, snapshot};
+pub use snapshot::{PodStats, Snapshot, Usage, pod_stats, snapshot};
 
 use crate::context::Context;
 use crate::pod::worker::WorkerHandle;

@@ -40,7 +40,7 @@ use tricorn_client::EventKind;
 use crate::context::Context;
 use crate::pod::spec;
 
-pub use manager::{VolumeCount, VolumeManager};
+pub use manager::VolumeManager;
 pub use remove::remove_tree;
 pub use usage::{VolumeUsage, directory_usage};
 

@@ -1,8 +1,5 @@
 //! A container runtime in memory, for tests. It serves CRI on a Unix socket, so that the real client is tested too.
 
-// Each test uses a part of it.
-#![allow(dead_code)]
-
 mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -178,9 +175,11 @@ impl FakeRuntime {
         id
     }
 
-    /// Sets the exit code of a command, whose words are joined with spaces.
-    pub fn set_exec_result(&self, command: &str, exit_code: i32) {
-        self.update(|state| state.exec_results.insert(command.into(), cri::ExecSyncResponse { exit_code, ..Default::default() }));
+    /// Reports a size for the writable layer of the container with this ID.
+    pub fn set_layer_inodes(&self, id: &str, value: u64) {
+        let attributes = Some(cri::ContainerAttributes { id: id.into(), ..Default::default() });
+        let writable_layer = Some(cri::FilesystemUsage { inodes_used: Some(cri::UInt64Value { value }), ..Default::default() });
+        self.update(|state| state.stats.insert(0, cri::ContainerStats { attributes, writable_layer, ..Default::default() }));
     }
 
     /// Makes a call fail from now on: `PullImage`, or `StartContainer app`.

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use k8s_openapi::api::core::v1::ObjectReference;
 use tokio::time::Instant;
-use tricorn_client::EventKind;
 
 use super::signal::{self, Condition};
 use super::tracker::{Assessment, Shortage, Tracker};
@@ -121,10 +119,7 @@ impl Monitor {
             return;
         }
         self.last_event = Some(Instant::now());
-        let name = Some(self.context.config.node_name.clone());
-        let node = ObjectReference { kind: Some("Node".into()), uid: name.clone(), name, ..Default::default() };
-        let message = format!("Attempting to reclaim {}", shortage.threshold.signal.resource());
-        self.context.recorder.event_about(node, EventKind::Warning, "EvictionThresholdMet", message);
+        self.context.warn_about_node("EvictionThresholdMet", format!("Attempting to reclaim {}", shortage.threshold.signal.resource()));
     }
 
     /// Removes dead containers and unused images, and returns the shortage that remains. No pod is evicted before the runtime has had its turn.
@@ -149,22 +144,22 @@ impl Monitor {
         })
     }
 
-    /// Returns whether there was a pod to evict.
+    /// Returns `false` if the shortage stays and no pod is worth evicting.
     async fn evict_one(&mut self, shortage: &Shortage) -> bool {
         let (context, signal) = (&self.context, shortage.threshold.signal);
         self.stuck.retain(|uid| context.pods.lock().contains_key(uid));
         let mut candidates: Vec<_> = stats::active_workers(context).into_iter().map(|worker| (worker.local_pod(), worker)).collect();
         candidates.retain(|(pod, _)| !resources::is_critical(pod) && !self.stuck.contains(spec::uid(pod)));
         let pods = candidates.iter().map(|(pod, worker)| (pod.clone(), worker.observed())).collect();
-        let measured = candidates.into_iter().zip(ranking::measure(context, signal, pods).await);
-        let Some(((pod, worker), consumption)) = measured.min_by_key(|((pod, _), consumption)| ranking::rank(signal, pod, consumption))
+        let measured = ranking::measure(context, signal, pods).await;
+        // Measuring can take a minute. Meanwhile the pod that caused the shortage may have ended, or freed what it used.
+        let Some(current) = self.assess().await.shortage.filter(|current| current.threshold == shortage.threshold) else { return true };
+        let least = ranking::least_worthwhile(&current, measured.iter().map(|consumption| consumption.total));
+        let worthwhile = candidates.into_iter().zip(measured).filter(|(_, consumption)| consumption.total >= least);
+        let Some(((pod, worker), consumption)) = worthwhile.min_by_key(|((pod, _), consumption)| ranking::rank(signal, pod, consumption))
         else {
             return false;
         };
-        // The ranking can take a minute. Meanwhile the pod that caused the shortage may have ended, or freed what it used.
-        if self.assess().await.shortage.is_none_or(|current| current.threshold != shortage.threshold) {
-            return true;
-        }
         let (context, is_hard) = (&self.context, shortage.is_hard());
         let grace_period = if is_hard { Duration::ZERO } else { context.config.eviction.max_pod_grace_period };
         let message = ranking::message(shortage, &pod, &consumption);
@@ -211,7 +206,7 @@ mod tests {
         context.node.send_replace(Some(Arc::default()));
         context.resources.start().await.unwrap();
         let mut workers = Vec::new();
-        for (name, priority, files) in [("small", 0, 1), ("large", 0, 5), ("critical", 2_000_000_000, 9)] {
+        for (name, priority) in [("small", 0), ("large", 0), ("critical", 2_000_000_000)] {
             let spec = json!({"priority": priority, "containers": [{"name": name, "image": "app:1"}]});
             let pod = serde_json::from_value(json!({"metadata": {"name": name, "namespace": "default", "uid": name}, "spec": spec}));
             let worker = Arc::new(WorkerHandle::start(context.clone(), Arc::new(pod.unwrap()), stop.clone()));
@@ -221,13 +216,16 @@ mod tests {
                 assert!(Instant::now() < deadline, "{name} does not run: {:?}", worker.local_pod().status);
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
-            let logs = context.config.pod_log_dir("default", name, name).join(name);
-            (0..files).for_each(|number| std::fs::write(logs.join(format!("0.log.{number}")), "").unwrap());
             workers.push(worker);
         }
 
         let mut monitor = Monitor::new(context.clone(), Condition::Disk, Instant::now()).unwrap();
         let shortage = monitor.assess().await.shortage.unwrap();
+        assert!(!monitor.evict_one(&shortage).await && context.eviction.pressure().disk, "no pod is worth evicting");
+        for (name, inodes) in [("small", 30_000), ("large", 50_000), ("critical", 90_000)] {
+            let id = runtime.state().container(name).unwrap().status.id.clone();
+            runtime.set_layer_inodes(&id, inodes);
+        }
         runtime.fail("ListContainers", tonic::Status::unavailable("down"));
         monitor.relieve(shortage).await;
         assert!(monitor.stopping.is_none(), "no image could be removed first");

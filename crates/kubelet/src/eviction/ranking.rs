@@ -20,6 +20,10 @@ use crate::stats::{self, PodStats};
 
 /// How long the ranking waits for the pods' files to be measured.
 const DISK_TIMEOUT: Duration = Duration::from_mins(1);
+/// A pod that uses this much of a disk that is short is worth evicting, even if the shortage stays. Its logs alone are far less.
+const LARGE_USAGE: Used = Used { bytes: 256 << 20, inodes: 20_000 };
+/// A pod that uses less is never evicted for the disk. Otherwise a slowly growing volume would push out every pod for a few kilobytes each.
+const SMALL_USAGE: Used = Used { bytes: 16 << 20, inodes: 1000 };
 
 /// What a pod uses of the resource that is short.
 #[derive(Debug, Clone, Default)]
@@ -48,10 +52,12 @@ pub(super) async fn measure(context: &Arc<Context>, signal: Signal, pods: Vec<(A
         [size(&directories.containers) == short, size(node) == short]
     })
     .await;
+    let retired = disk::retired_layers(context, &pods).await;
     let measured = disk::local(context, pods, Freshness::new(Duration::ZERO, DISK_TIMEOUT)).await;
     // A pod with too many files to count in that time is the likely cause.
     let uncounted = || Consumption { total: u64::MAX, ..Default::default() };
-    measured.into_iter().map(|usage| usage.map_or_else(uncounted, |usage| from_files(signal, &usage, counted))).collect()
+    let measured = measured.into_iter().zip(retired);
+    measured.map(|(usage, retired)| usage.map_or_else(uncounted, |usage| from_files(signal, &usage, retired, counted))).collect()
 }
 
 fn from_cgroups(signal: Signal, stats: PodStats) -> Consumption {
@@ -63,14 +69,25 @@ fn from_cgroups(signal: Signal, stats: PodStats) -> Consumption {
 }
 
 /// `counted` says whether the writable layers, and whether the logs and volumes, are on the file system that is short.
-fn from_files(signal: Signal, usage: &LocalUsage, counted: [bool; 2]) -> Consumption {
-    let parts = [usage.layers(), usage.logs_and_volumes()].into_iter().zip(counted);
+fn from_files(signal: Signal, usage: &LocalUsage, retired_layers: Used, counted: [bool; 2]) -> Consumption {
+    let parts = [[usage.layers(), retired_layers].into_iter().sum(), usage.logs_and_volumes()].into_iter().zip(counted);
     let used: Used = parts.filter_map(|(used, is_counted)| is_counted.then_some(used)).sum();
     if !signal.is_bytes() {
         return Consumption { total: used.inodes, ..Default::default() };
     }
     let containers = usage.containers.iter().map(|container| (container.name.clone(), container.layer.bytes + container.logs.bytes));
     Consumption { total: used.bytes, containers: containers.collect() }
+}
+
+/// The least that a pod must use for its eviction to be worthwhile, given what each pod uses. A disk may be full of what no eviction frees.
+pub(super) fn least_worthwhile(shortage: &Shortage, totals: impl Iterator<Item = u64>) -> u64 {
+    let signal = shortage.threshold.signal;
+    if signal.condition() != Condition::Disk {
+        return 0;
+    }
+    let [small, large] = [SMALL_USAGE, LARGE_USAGE].map(|used| if signal.is_bytes() { used.bytes } else { used.inodes });
+    let freeable = totals.filter(|total| *total >= small).fold(0, u64::saturating_add);
+    if freeable >= shortage.missing() { small } else { large }
 }
 
 /// The pod with the least key is evicted: first those that use more than they request, then by priority, then by the size of the excess.
@@ -138,6 +155,22 @@ mod tests {
         };
         assert_eq!(order(Signal::Memory), ["large", "small", "important", "within"]);
         assert_eq!(order(Signal::Pids), ["within", "small", "large", "important"]);
+    }
+
+    #[test]
+    fn a_pod_is_evicted_for_the_disk_only_if_it_is_large_or_helps_to_end_the_shortage() {
+        let evictable = |signal, missing: u64, mebibytes: &[u64]| {
+            let threshold = *EvictionConfig::default().thresholds.iter().find(|threshold| threshold.signal == signal).unwrap();
+            let available = threshold.amount.of(1 << 40) - (missing << 20);
+            let shortage = Shortage { threshold, observation: Observation { signal, available, capacity: 1 << 40 } };
+            let least = least_worthwhile(&shortage, mebibytes.iter().map(|size| size << 20));
+            mebibytes.iter().copied().filter(|size| size << 20 >= least).collect::<Vec<_>>()
+        };
+        assert_eq!(evictable(Signal::NodeFs, 1, &[1, 5]), [0_u64; 0]);
+        assert_eq!(evictable(Signal::NodeFs, 90, &[5, 40, 60]), [40, 60]);
+        assert_eq!(evictable(Signal::NodeFs, 102, &[5, 40, 60]), [0_u64; 0]);
+        assert_eq!(evictable(Signal::NodeFs, 5000, &[5, 60, 300]), [300]);
+        assert_eq!(evictable(Signal::Memory, 90, &[1, 5]), [1, 5]);
     }
 
     #[test]

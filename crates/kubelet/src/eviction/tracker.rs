@@ -24,6 +24,13 @@ impl Shortage {
     pub fn is_hard(&self) -> bool {
         self.threshold.grace_period.is_none()
     }
+
+    /// How much has to be freed to end it.
+    pub fn missing(&self) -> u64 {
+        let Observation { available, capacity, .. } = self.observation;
+        let reclaim = self.threshold.minimum_reclaim.map_or(0, |amount| amount.of(capacity));
+        self.threshold.amount.of(capacity).saturating_add(reclaim).saturating_sub(available)
+    }
 }
 
 /// What follows from one measurement.

@@ -346,7 +346,6 @@ fn tar_of(files: &[(&str, u32, &[u8])]) -> std::io::Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
     use std::io::Cursor;
 
     use serde_json::json;

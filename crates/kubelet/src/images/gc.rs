@@ -9,10 +9,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::{ObjectReference, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tricorn_client::EventKind::Warning;
 use tricorn_proto::cri;
 
 use self::usage::{Usage, UsageRecords};
@@ -73,7 +72,7 @@ impl Disk {
 
 /// Remembers when each image was last used.
 #[derive(Debug, Default)]
-pub struct ImageGc {
+pub(crate) struct ImageGc {
     records: parking_lot::Mutex<UsageRecords>,
     /// The names of the image that is being removed.
     removing: watch::Sender<Vec<String>>,
@@ -104,7 +103,7 @@ impl Drop for Removal<'_> {
 }
 
 /// Removes the containers of finished pods, and all unused images that can be pulled again. Returns the size of those images.
-pub async fn reclaim(context: &Context) -> Result<u64> {
+pub(crate) async fn reclaim(context: &Context) -> Result<u64> {
     let pods = pod_manager::list(&context.pods);
     let finished: HashSet<&str> = pods.iter().filter(|pod| spec::is_terminal(pod)).map(|pod| spec::uid(pod)).collect();
     for container in context.cri.list_containers("the node", cri::ListContainersRequest::default()).await?.containers {
@@ -120,7 +119,7 @@ pub async fn reclaim(context: &Context) -> Result<u64> {
 }
 
 /// Collects images by the thresholds and the maximum age, until cancelled.
-pub async fn run(context: Arc<Context>, stop: CancellationToken) {
+pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
     let work = async {
         // The pods that are bound to the node are about to use their images, which may take long to pull again.
         let _ = tokio::time::timeout(INTERVAL, context.sources.synced()).await;
@@ -130,7 +129,7 @@ pub async fn run(context: Arc<Context>, stop: CancellationToken) {
             if let Err(error) = &result {
                 tracing::warn!(%error, "image garbage collection failed");
                 if has_failed {
-                    warn(&context, "ImageGCFailed", error.to_string());
+                    context.warn_about_node("ImageGCFailed", error.to_string());
                 }
             }
             has_failed = result.is_err();
@@ -153,7 +152,7 @@ async fn collect_by_thresholds(context: &Context) -> Result<()> {
         disk.used_percent(),
         disk.capacity_bytes as f64 / f64::from(1 << 30),
     );
-    warn(context, "FreeDiskSpaceFailed", message.clone());
+    context.warn_about_node("FreeDiskSpaceFailed", message.clone());
     Err(Error::Invalid(message))
 }
 
@@ -164,7 +163,7 @@ async fn image_disk(context: &Context) -> Result<Disk> {
         .map_err(|error| Error::io("measure the image file system", Path::new(&path))(error.into()))?;
     if stat.blocks() == 0 {
         let message = "invalid capacity 0 on image filesystem";
-        warn(context, "InvalidDiskCapacity", message.into());
+        context.warn_about_node("InvalidDiskCapacity", message.into());
         return Err(Error::Invalid(message.into()));
     }
     Ok(Disk { capacity_bytes: stat.blocks() * stat.fragment_size(), available_bytes: stat.blocks_available() * stat.fragment_size() })
@@ -209,11 +208,4 @@ async fn remove(context: &Context, id: &str, usage: Usage) -> Result<u64> {
 
 fn active_pods(context: &Context) -> Vec<Arc<Pod>> {
     pod_manager::list(&context.pods).into_iter().filter(|pod| !spec::is_terminal(pod)).collect()
-}
-
-fn warn(context: &Context, reason: &str, message: String) {
-    let name = Some(context.config.node_name.clone());
-    // kubectl finds a node's events by its name in place of its UID.
-    let node = ObjectReference { kind: Some("Node".into()), uid: name.clone(), name, ..Default::default() };
-    context.recorder.event_about(node, Warning, reason, message);
 }

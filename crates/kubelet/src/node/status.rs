@@ -30,9 +30,7 @@ pub(super) fn update(status: &mut NodeStatus, context: &Context, observed: &Obse
     status.runtime_handlers = non_empty(context.runtime.handlers.iter().flatten().map(handler).collect());
     status.features = Some(NodeFeatures { supplemental_groups_policy: Some(context.runtime.supplemental_groups_policy) });
     status.declared_features = non_empty(sorted(context.features.declared()));
-    if let Some(volumes) = context.volumes.in_use() {
-        status.volumes_in_use = non_empty(sorted(volumes));
-    }
+    status.volumes_in_use = non_empty(sorted(context.volumes.in_use()));
 }
 
 fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {

@@ -49,14 +49,14 @@ fn needs(is_set: bool, is_available: bool, setting: &str, requirement: &str) -> 
     require(!is_set || is_available, UNSUPPORTED, format!("{setting} is not supported on this node: it needs {requirement}"))
 }
 
-/// Checks that the node can enforce every setting of a new pod. The outer error is temporary: the check must be repeated.
+/// Checks that the node can enforce every setting of a new pod.
 ///
 /// A pod with a RuntimeClass passes if any handler could run it. Its own is checked when the sandbox is created, so that a missing class or
 /// handler leaves it Pending, as upstream does.
-pub async fn check(context: &Context, pod: &Pod) -> crate::Result<Result<(), Waiting>> {
+pub fn check(context: &Context, pod: &Pod) -> Result<(), Waiting> {
     let node = &context.features;
     let handler = if spec::runtime_class(pod).is_some() { node.any_handler() } else { node.handler("") };
-    Ok(check_pod(pod, handler, node))
+    check_pod(pod, handler, node)
 }
 
 /// Checks a pod, except for its ephemeral containers. `handler` is what its runtime handler can do.

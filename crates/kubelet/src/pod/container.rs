@@ -13,7 +13,7 @@ pub use mounts::{is_recursive_read_only, writable_files};
 use super::{env, labels, security, spec};
 use crate::context::Context;
 use crate::error::{Error, Result};
-use crate::size_limit::SizeLimit;
+use crate::pod::size_limit::SizeLimit;
 use crate::volumes::{self, MountedVolumes};
 
 /// The labels that name the pod, on its sandboxes and containers.

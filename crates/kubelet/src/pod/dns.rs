@@ -8,7 +8,7 @@ use tricorn_proto::cri::DnsConfig;
 
 use super::spec;
 use crate::config::KubeletConfig;
-use crate::resolv_conf::ResolvConf;
+use crate::pod::resolv_conf::ResolvConf;
 
 const NAMESERVERS_LIMIT: usize = 3;
 const SEARCHES_LIMIT: usize = 32;

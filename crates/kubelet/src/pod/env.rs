@@ -14,7 +14,7 @@ pub use file::read_files;
 pub use services::service_variables;
 
 use super::spec;
-use crate::size_limit::SizeLimit;
+use crate::pod::size_limit::SizeLimit;
 
 /// The data of the ConfigMaps, Secrets and files that an environment refers to. `None` stands for an object that does not exist.
 #[derive(Debug, Default, Clone)]

@@ -94,7 +94,6 @@ pub fn phase(pod: &Pod, init: &[ContainerStatus], main: &[ContainerStatus], fini
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use serde_json::{from_value, json};
 

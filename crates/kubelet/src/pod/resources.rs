@@ -13,7 +13,7 @@ pub const BURSTABLE: &str = "Burstable";
 /// The QoS class of a pod without requests or limits.
 pub const BEST_EFFORT: &str = "BestEffort";
 /// The priority of the class `system-cluster-critical`.
-const CRITICAL_PRIORITY: i32 = 2_000_000_000;
+pub const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
 /// Quantities that the API has accepted always parse.
 fn read(quantity: &Quantity) -> tricorn_meta::Quantity {

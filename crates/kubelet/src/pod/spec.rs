@@ -209,7 +209,6 @@ pub fn deadline(pod: &Pod, start: Timestamp) -> Option<Timestamp> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]

@@ -19,13 +19,14 @@ use super::container::{self, ContainerInputs};
 use super::env::{self, Sources};
 use super::observed::{Observed, Sandbox, Waiting};
 use super::spec::{self, PodContainer, Role};
-use super::{admission, image};
+use super::{admission, image, user_namespace};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::volumes::payload::Objects;
 use crate::volumes::{self, MountedVolumes};
 
-const CONFIG_ERROR: &str = "CreateContainerConfigError";
+/// The waiting reason of a container that may lack a ConfigMap, a Secret or one of their keys.
+pub const CONFIG_ERROR: &str = "CreateContainerConfigError";
 
 fn failure(reason: &str, message: impl std::fmt::Display) -> Waiting {
     Waiting { reason: reason.into(), message: message.to_string() }
@@ -62,6 +63,13 @@ impl ContainerStart<'_> {
         if self.pod_container.role == Role::Ephemeral {
             admission::check_container(pod, &self.pod_container.container, handler_features(context, pod), &context.features)
                 .map_err(|rejection| invalid(rejection.message))?;
+            // PodSecurity lets it run as root because of that namespace. The pod's own containers were admitted without this exception.
+            if user_namespace::is_requested(pod) && context.user_namespaces.get(pod).map_err(|error| invalid(error.to_string()))?.is_none()
+            {
+                return Err(invalid(
+                    "spec.hostUsers: the pod was started without its user namespace; recreate it to add a container".into(),
+                ));
+            }
         }
         let volumes = set_up_volumes(context, pod, &sandbox.addresses).await.map_err(|failed| failure(CONFIG_ERROR, failed.message))?;
         let volume_images = self.volume_images().await?;

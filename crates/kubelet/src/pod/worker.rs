@@ -220,7 +220,7 @@ impl Worker {
             self.accept_decision(decision);
         }
         self.observe().await?;
-        self.admit(&desired).await?;
+        self.admit(&desired).await;
         let inputs_changed = self.allocate(&desired);
         let pod_containers = spec::all_containers(&self.pod);
         let observed = self.observed_and_removed(&pod_containers);

@@ -1,11 +1,13 @@
 //! The runtime's containers and sandboxes as last listed, and the pods that own them.
 
 use std::collections::{HashMap, HashSet};
+use std::time::Instant;
 
 use tricorn_proto::cri;
 
 use crate::cri::Cri;
 use crate::error::Result;
+use crate::metrics::{self, Event};
 use crate::pod::labels;
 
 /// A container or a sandbox.
@@ -39,8 +41,10 @@ pub(super) struct Inventory {
 impl Inventory {
     /// Lists everything again, and returns the UIDs of the pods for which something has changed.
     pub async fn relist(&mut self, cri: &Cri) -> Result<HashSet<String>> {
+        let began = Instant::now();
         let mut items = containers(cri, "").await?;
         items.extend(sandboxes(cri, "").await?);
+        metrics::record(Event::Relist(began.elapsed()));
         let old = std::mem::replace(&mut self.items, items);
         let changed = old.iter().chain(&self.items).filter(|(id, _)| old.get(*id) != self.items.get(*id));
         Ok(changed.map(|(_, item)| item.pod_uid.clone()).collect())

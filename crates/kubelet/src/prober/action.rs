@@ -13,7 +13,7 @@ use tonic_health::pb::health_client::HealthClient;
 use super::http::{HttpGet, Response};
 use crate::cri::Cri;
 use crate::pod::env::expand;
-use crate::size_limit::SizeLimit;
+use crate::pod::size_limit::SizeLimit;
 
 /// Output of a probe that is kept for its event.
 pub(super) const MAX_OUTPUT_BYTES: usize = 10 << 10;

@@ -38,11 +38,6 @@ pub(super) struct Inputs<'a> {
 }
 
 pub(super) fn decide(pod: &Pod, wanted: &Entry, inputs: &Inputs<'_>) -> Decision {
-    let os = pod.metadata.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/os"));
-    if os.is_some_and(|os| os != "linux") {
-        let message = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
-        return reject("PodOSSelectorNodeLabelDoesNotMatch", message.into());
-    }
     let conflicts = |entry: &Entry| entry.ports.iter().any(|held| wanted.ports.iter().any(|port| port.conflicts_with(held)));
     let all = inputs.ledger.entries.values();
     if failed_predicate(pod, inputs.node, all.clone().any(conflicts)).is_none()
@@ -153,16 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn ports_taints_and_the_os_label_are_checked() {
+    fn ports_and_taints_are_checked() {
         for (protocol, expected) in [("TCP", Some("NodePorts")), ("UDP", None)] {
             let port = json!({"containerPort": 1, "hostPort": 80, "hostIP": "192.0.2.1", "protocol": protocol});
             assert_eq!(reason(&with_port("new", "0", &port), &json!([])).as_deref(), expected);
         }
-        let mut plain = pod("new", &json!({}), &json!({}));
+        let plain = pod("new", &json!({}), &json!({}));
         assert_eq!(reason(&plain, &json!([{"key": "k", "effect": "NoSchedule"}])), None);
         assert_eq!(reason(&plain, &json!([{"key": "k", "effect": "NoExecute"}])).as_deref(), Some("TaintToleration"));
-        plain.metadata.labels = Some([("kubernetes.io/os".into(), "windows".into())].into());
-        assert_eq!(reason(&plain, &json!([])).as_deref(), Some("PodOSSelectorNodeLabelDoesNotMatch"));
     }
 
     #[test]

@@ -20,6 +20,8 @@ use crate::sources::is_static;
 
 /// How often a waiting pod is checked if nothing wakes it.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A pod that has waited this long gets an event.
+const WAIT_EVENT_DELAY: Duration = Duration::from_secs(5);
 const NODE_FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl ResourceManager {
@@ -49,7 +51,7 @@ impl ResourceManager {
 
     async fn reserve(&self, context: &Context, pod: &Pod) -> Result<(), Waiting> {
         let (mut changes, mut watched) = (self.changed.subscribe(), context.node.subscribe());
-        let mut fetched = None;
+        let (mut fetched, mut unreported_since) = (None, Some(Instant::now()));
         loop {
             // The watch may not have delivered the label or the extended resource that the scheduler saw.
             let is_final = fetched.is_some() || is_static(pod);
@@ -61,6 +63,10 @@ impl ResourceManager {
                 Decision::Reject(why) if is_final => return Err(why),
                 Decision::Preempt(victims) if is_final => victims.iter().for_each(|uid| self.preempt(context, uid)),
                 Decision::Reject(_) | Decision::Preempt(_) => fetched = fetch_node(context).await,
+            }
+            if unreported_since.take_if(|since| since.elapsed() >= WAIT_EVENT_DELAY).is_some() {
+                let message = "Waiting for other pods to release their resources or host ports, for a device plugin, or for the Node";
+                context.recorder.event_about(spec::reference(pod, None), Warning, "WaitingForResources", message);
             }
             if fetched.is_none() {
                 tokio::select! {

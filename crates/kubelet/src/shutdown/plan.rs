@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 
+use crate::pod::resources;
 use crate::pod::spec::{self, RestartPolicy};
 
-/// The value of the PriorityClass `system-cluster-critical`.
-const MIN_CRITICAL_PRIORITY: i32 = 2_000_000_000;
 /// How long the last statuses may take.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -41,7 +40,7 @@ impl Schedule {
 
 /// Whether a pod is stopped after the others, which may depend on it.
 pub(super) fn is_critical(pod: &Pod) -> bool {
-    pod.spec.as_ref().and_then(|spec| spec.priority).is_some_and(|priority| priority >= MIN_CRITICAL_PRIORITY)
+    resources::priority(pod) >= resources::CRITICAL_PRIORITY
 }
 
 /// Whether only a pod's containers are stopped. Failing a pod helps if a controller then replaces it on another node. A static pod, a

@@ -6,9 +6,10 @@ use tricorn_meta::json::list;
 
 use super::checkpoints::hash;
 use super::{FILE_SOURCE, HASH_ANNOTATION, SOURCE_ANNOTATION};
+use crate::pod::resources::CRITICAL_PRIORITY;
 
 /// The built-in PriorityClasses. The values of others are known only to the API.
-const SYSTEM_PRIORITIES: [(&str, i32); 2] = [("system-node-critical", 2_000_001_000), ("system-cluster-critical", 2_000_000_000)];
+const SYSTEM_PRIORITIES: [(&str, i32); 2] = [("system-node-critical", 2_000_001_000), ("system-cluster-critical", CRITICAL_PRIORITY)];
 /// The fields that name an API object, wherever they are in a spec, and the resource of that object.
 const REFERENCES: [(&str, &str); 17] = [
     ("serviceAccountName", "serviceaccounts"),

@@ -2,20 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
-use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
-use tokio::io::unix::AsyncFd;
+use nix::sys::inotify::AddWatchFlags;
 
 use super::checkpoints::hash;
 use super::{SEEN_ANNOTATION, Sources, has_same_name, manifest};
 use crate::config::KubeletConfig;
 use crate::pod::spec;
+use crate::volumes::inotify::DirectoryWatcher;
 
 const CHECKPOINTS: &str = "manifests";
 const MAX_MANIFEST_BYTES: u64 = 1 << 20;
@@ -118,48 +117,24 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reports changes in a directory, or its creation.
-struct Changes {
-    inotify: Inotify,
-    readiness: AsyncFd<OwnedFd>,
-}
-
-impl Changes {
-    fn new() -> io::Result<Self> {
-        let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
-        let descriptor = inotify.as_fd().try_clone_to_owned()?;
-        // SAFETY: an `OwnedFd` keeps its descriptor open until it is dropped, and only the `AsyncFd` can drop it.
-        Ok(Self { readiness: unsafe { AsyncFd::register(descriptor) }?, inotify })
-    }
-
-    /// Forgets the changes so far, and watches the directory, or else its nearest parent that exists.
-    fn reset(&self, directory: &Path) {
-        let entries = AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVE | AddWatchFlags::IN_ONLYDIR;
-        let contents = AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE_SELF;
-        while self.inotify.read_events().is_ok_and(|events| !events.is_empty()) {}
-        let flags = |path: &Path| if path == directory { entries | contents } else { entries };
-        // Without a watch, the periodic scan still finds the changes.
-        let _ = directory.ancestors().any(|path| self.inotify.add_watch(path, flags(path)).is_ok());
-    }
-
-    async fn next(&self) {
-        while let Ok(mut ready) = self.readiness.readable().await {
-            if ready.try_io(|_| self.inotify.read_events().map_err(io::Error::from)).is_ok() {
-                return;
-            }
-        }
-    }
+/// Watches the directory, or else its nearest parent that exists.
+fn add_watch(watcher: &DirectoryWatcher, directory: &Path) {
+    let entries = AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVE | AddWatchFlags::IN_ONLYDIR;
+    let contents = AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE_SELF;
+    // Without a watch, the periodic scan still finds the changes.
+    let _ = directory.ancestors().any(|path| watcher.add(path, if path == directory { entries | contents } else { entries }));
 }
 
 /// Keeps [`Sources::static_pods`] up to date.
 pub(super) async fn watch(config: &KubeletConfig, sources: &Sources) {
     let directory = &config.static_pods_dir;
-    let changes = Changes::new().inspect_err(|error| tracing::warn!(%error, "failed to set up inotify; polling for static pods")).ok();
+    let watcher =
+        DirectoryWatcher::new().inspect_err(|error| tracing::warn!(%error, "failed to set up inotify; polling for static pods")).ok();
     // A file may be invalid when the kubelet starts, while the pod of its previous version runs.
     let mut known = Manifests { pods: sources.checkpoints.load(CHECKPOINTS).pop().unwrap_or_default(), ..Default::default() };
     let mut running: Vec<Arc<Pod>> = sources.checkpointed_pods().into_values().filter(|pod| super::is_static(pod)).collect();
     loop {
-        changes.iter().for_each(|changes| changes.reset(directory));
+        watcher.iter().for_each(|watcher| add_watch(watcher, directory));
         let (mut scanned, path, node_name) = (known.clone(), directory.clone(), config.node_name.clone());
         let scan = move || {
             scanned.scan(&path, &node_name);
@@ -175,8 +150,8 @@ pub(super) async fn watch(config: &KubeletConfig, sources: &Sources) {
         }
         known = scanned;
         sources.static_pods.send_if_modified(|pods| pods.replace(running.clone()).as_ref() != Some(&running));
-        match &changes {
-            Some(changes) => drop(tokio::time::timeout(RESCAN_INTERVAL, changes.next()).await),
+        match &watcher {
+            Some(watcher) => drop(tokio::time::timeout(RESCAN_INTERVAL, watcher.changed()).await),
             None => tokio::time::sleep(RESCAN_INTERVAL).await,
         }
         tokio::time::sleep(SETTLE_DELAY).await;

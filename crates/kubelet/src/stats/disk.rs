@@ -143,6 +143,24 @@ pub async fn local(context: &Arc<Context>, pods: Vec<(Arc<Pod>, Arc<Observed>)>,
     run_few_at_once(measurements).await
 }
 
+/// For each pod, the writable layers that [`local`] leaves out: those of containers that have completed or were restarted. No limit
+/// counts them, but they stay on the disk until the pod goes.
+pub async fn retired_layers(context: &Context, pods: &[(Arc<Pod>, Arc<Observed>)]) -> Vec<Used> {
+    let mut measurements = Vec::new();
+    for (_, observed) in pods {
+        measurements.push(async move {
+            let mut layers = Vec::new();
+            for instance in &observed.containers {
+                if instance.exit_code() == Some(0) || observed.latest(&instance.name).is_some_and(|latest| latest.id != instance.id) {
+                    layers.extend(reported_layer(context, &instance.id).await);
+                }
+            }
+            layers.into_iter().sum::<Used>()
+        });
+    }
+    run_few_at_once(measurements).await
+}
+
 /// The usage of each pod's other volumes, in order.
 pub async fn external(context: &Arc<Context>, pods: Vec<Arc<Pod>>, freshness: Freshness) -> Vec<Option<Arc<ExternalUsage>>> {
     let mut measurements = Vec::new();
@@ -189,7 +207,7 @@ async fn measure_local(context: Arc<Context>, pod: Arc<Pod>, observed: Arc<Obser
     let mut containers = Vec::new();
     for (mut container, unmeasured_id) in measured {
         if let Some(id) = unmeasured_id {
-            container.layer = reported_layer(&context, id).await.unwrap_or_default();
+            container.layer = reported_layer(&context, &id).await.unwrap_or_default();
         }
         containers.push(container);
     }
@@ -224,10 +242,10 @@ fn upper_directory(mounts: &str, id: &str) -> Option<PathBuf> {
     mount.super_options.remove("upperdir")?.map(PathBuf::from)
 }
 
-async fn reported_layer(context: &Context, id: String) -> Option<Used> {
-    let filter = Some(cri::ContainerStatsFilter { id: id.clone(), ..Default::default() });
-    let found = context.cri.list_container_stats(&id, cri::ListContainerStatsRequest { filter }).await.ok()?;
-    found.stats.first()?.writable_layer.as_ref().map(reported)
+async fn reported_layer(context: &Context, id: &str) -> Option<Used> {
+    let filter = Some(cri::ContainerStatsFilter { id: id.to_owned(), ..Default::default() });
+    let found = context.cri.list_container_stats(id, cri::ListContainerStatsRequest { filter }).await.ok()?.stats;
+    found.iter().find(|stats| stats.attributes.as_ref().is_some_and(|about| about.id == id))?.writable_layer.as_ref().map(reported)
 }
 
 fn reported(usage: &cri::FilesystemUsage) -> Used {
@@ -242,6 +260,8 @@ mod tests {
     use tokio::time::{Instant, sleep};
 
     use super::*;
+    use crate::cri::fake::FakeRuntime;
+    use crate::pod::observed::{ContainerInstance, State};
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_pod_does_not_delay_the_others() {
@@ -251,6 +271,24 @@ mod tests {
             start.elapsed().as_secs()
         };
         assert_eq!(run_few_at_once([60, 1, 1, 1, 1, 1].map(measure).into()).await, [60, 1, 1, 1, 2, 2]);
+    }
+
+    #[tokio::test]
+    async fn each_layer_is_either_in_use_or_retired() {
+        let root = tempfile::tempdir().unwrap();
+        let config = crate::testing::config(root.path());
+        let runtime = FakeRuntime::serve(&config.runtime_socket());
+        let context = Arc::new(crate::testing::context(config, crate::testing::unreachable_api()));
+        let time = Timestamp::UNIX_EPOCH;
+        let containers = [("app", 1, 1), ("app", 1, 20), ("init", 0, 300)].map(|(name, code, inodes)| {
+            let state = State::Exited { started: time, finished: time, code, reason: String::new(), message: String::new() };
+            runtime.set_layer_inodes(&inodes.to_string(), inodes);
+            ContainerInstance { id: inodes.to_string(), name: name.into(), state, ..Default::default() }
+        });
+        let pods = vec![(Arc::default(), Arc::new(Observed { sandboxes: Vec::new(), containers: containers.into() }))];
+        assert_eq!(retired_layers(&context, &pods).await[0].inodes, 320);
+        let usage = local(&context, pods, Freshness::new(Duration::ZERO, Duration::from_secs(10))).await.remove(0).unwrap();
+        assert_eq!(usage.layers().inodes, 1);
     }
 
     #[test]

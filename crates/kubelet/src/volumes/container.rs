@@ -10,7 +10,7 @@ use tricorn_proto::cri;
 use super::{MountedVolume, MountedVolumes, VolumeKind, atomic, deadline, subpath};
 use crate::error::{Error, Result};
 use crate::pod::env;
-use crate::size_limit::SizeLimit;
+use crate::pod::size_limit::SizeLimit;
 
 /// Files that the kubelet or the runtime mounts into containers, beside the termination log.
 const IMPLICIT_FILES: [&str; 3] = ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];

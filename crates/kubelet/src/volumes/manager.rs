@@ -21,8 +21,8 @@ use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::metrics::{self, Event};
 use crate::pod::env::DownwardValues;
+use crate::pod::size_limit::SizeLimit;
 use crate::pod::spec;
-use crate::size_limit::SizeLimit;
 
 /// The volumes of all pods on the node. Calls for one pod must not overlap: its worker makes them.
 pub struct VolumeManager {
@@ -54,7 +54,7 @@ pub struct VolumeCount {
 
 impl VolumeManager {
     /// Creates the manager, with the state that an earlier kubelet has left on disk.
-    pub fn new(config: &KubeletConfig, _client: kube::Client) -> Result<Self> {
+    pub fn new(config: &KubeletConfig) -> Result<Self> {
         let pods_dir = config.pods_dir();
         let claims = Claims::load(&pods_dir).map_err(Error::io("read the volume records in", &pods_dir))?;
         Ok(Self {
@@ -73,8 +73,8 @@ impl VolumeManager {
     }
 
     /// The Node's `status.volumesInUse`. It is known from the start, since a volume is recorded on disk before it is staged.
-    pub fn in_use(&self) -> Option<Vec<String>> {
-        Some(self.csi.in_use())
+    pub fn in_use(&self) -> Vec<String> {
+        self.csi.in_use()
     }
 
     /// The groups that the PersistentVolumes of a pod give to its containers, once they are set up.

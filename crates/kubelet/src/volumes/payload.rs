@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
 use super::atomic::{File, Files};
 use super::ownership::FsGroup;
 use crate::pod::env::{self, DownwardValues};
-use crate::size_limit::SizeLimit;
+use crate::pod::size_limit::SizeLimit;
 
 const DEFAULT_MODE: i32 = 0o644;
 /// The space that the smallest file takes.

@@ -17,7 +17,7 @@ use super::payload::Objects;
 use super::{MountedVolume, step_failed};
 use crate::context::Context;
 use crate::pod::env::DownwardValues;
-use crate::size_limit::SizeLimit;
+use crate::pod::size_limit::SizeLimit;
 
 /// The directory of `emptyDir` volumes, below a pod's `volumes`.
 pub(super) const EMPTY_DIR_DIRECTORY: &str = "kubernetes.io~empty-dir";

@@ -1,5 +1,4 @@
 //! Helpers for the volume tests.
-#![allow(clippy::unwrap_used)]
 
 mod api;
 

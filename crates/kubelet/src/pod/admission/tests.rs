@@ -81,3 +81,9 @@ fn a_setting_that_asks_nothing_of_the_runtime_is_admitted() {
         assert_eq!(check_spec(&spec, &NodeFeatures::default()), Ok(()), "{spec}");
     }
 }
+
+#[test]
+fn a_pod_that_is_labelled_for_another_os_is_rejected() {
+    let pod: Pod = serde_json::from_value(json!({"metadata": {"labels": {"kubernetes.io/os": "windows"}}})).unwrap();
+    assert_eq!(check_os(&pod, &PodSpec::default()).unwrap_err().reason, "PodOSSelectorNodeLabelDoesNotMatch");
+}

@@ -9,7 +9,7 @@ use std::path::Path;
 use k8s_openapi::api::core::v1::{Container, FileKeySelector};
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 
-use crate::size_limit::SizeLimit;
+use crate::pod::size_limit::SizeLimit;
 use crate::volumes::MountedVolumes;
 
 const MAX_FILE_BYTES: u64 = 1 << 20;

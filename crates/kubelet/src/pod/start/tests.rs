@@ -81,6 +81,26 @@ async fn a_container_shares_the_user_namespace_of_its_sandbox_and_is_masked_with
 }
 
 #[tokio::test]
+async fn a_sandbox_that_lacks_its_user_namespace_restarts_its_containers_but_takes_no_ephemeral_one() {
+    let root = tempfile::tempdir().unwrap();
+    let context = node(root.path(), testing::unreachable_api());
+    let pod_spec = json!({"hostUsers": false, "containers": [{"name": "c"}], "ephemeralContainers": [{"name": "debug"}]});
+    // A static pod does not wait for the Services.
+    let mut pod = new_pod(&context, &"0".repeat(32), pod_spec);
+    pod.metadata.annotations = Some([("kubernetes.io/config.source".into(), "file".into())].into());
+    let sandbox = Sandbox { id: "s".into(), attempt: 0, ready: true, created: Default::default(), addresses: Vec::new() };
+    let (observed, all) = (Observed { sandboxes: vec![sandbox], containers: Vec::new() }, spec::all_containers(&pod));
+    let prepare = async |index: usize| {
+        let start = ContainerStart { context: &context, pod: &pod, pod_container: &all[index], attempt: 1, observed: &observed };
+        Box::pin(start.prepare(&cri::Image::default())).await.map(drop).map_err(|failed| failed.message)
+    };
+    assert_eq!(prepare(0).await, Ok(()));
+    assert!(prepare(1).await.unwrap_err().starts_with("spec.hostUsers"));
+    context.user_namespaces.allocate(&pod).unwrap();
+    assert_eq!(prepare(1).await, Ok(()));
+}
+
+#[tokio::test]
 async fn mounts_labels_and_device_variables_reach_the_runtime() {
     let root = tempfile::tempdir().unwrap();
     let context = node(root.path(), testing::unreachable_api());
@@ -130,7 +150,7 @@ async fn a_runtime_class_is_read_once_and_its_handler_decides_what_the_pod_can_h
         ("c", json!({"runtimeClassName": "old", "hostUsers": false}), "spec.hostUsers"),
     ] {
         let pod = new_pod(&context, uid, spec);
-        assert_eq!(admission::check(&context, &pod).await.unwrap(), Ok(()));
+        assert_eq!(admission::check(&context, &pod), Ok(()));
         let failed = create_sandbox(&context, &pod, 0).await.unwrap_err();
         assert!(failed.reason == "FailedCreatePodSandBox" && failed.message.contains(cause), "{failed:?}");
     }

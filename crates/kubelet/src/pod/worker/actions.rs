@@ -11,7 +11,15 @@ impl Worker {
     pub(super) async fn execute(&mut self, pod_containers: &[PodContainer], observed: &Observed, plan: &Plan) -> Result<Next> {
         self.cancel_needless_tasks(pod_containers, plan);
         let find = |name: &str| pod_containers.iter().find(|pod_container| pod_container.container.name == name);
-        let (mut next, mut is_blocked) = (Next::Wait, false);
+        let (mut next, mut is_blocked, mut failed_removal) = (Next::Wait, false, None);
+        // A leftover that cannot be removed must not hold up the pod's other containers.
+        let mut after_removal = |removed: Result<()>| match removed {
+            Ok(()) => Next::Again,
+            Err(error) => {
+                failed_removal = Some(error);
+                Next::Wait
+            }
+        };
         for action in &plan.actions {
             tracing::debug!(pod = spec::display(&self.pod), %action, "executing an action");
             let after = match action {
@@ -42,19 +50,17 @@ impl Worker {
                     Next::Again
                 }
                 Action::StopSandbox { id } => self.stop_sandbox(id).await?,
-                Action::RemoveContainer { id } => {
-                    if let Some(instance) = self.observed.containers.iter().find(|instance| instance.id == *id) {
-                        execute::remove_container(&self.context, &self.pod, instance).await?;
-                    }
-                    Next::Again
-                }
-                Action::RemoveSandbox { id } => execute::remove_sandbox(&self.context, id).await.map(|()| Next::Again)?,
+                Action::RemoveContainer { id } => match self.observed.containers.iter().find(|instance| instance.id == *id) {
+                    Some(instance) => after_removal(execute::remove_container(&self.context, &self.pod, instance).await),
+                    None => Next::Again,
+                },
+                Action::RemoveSandbox { id } => after_removal(execute::remove_sandbox(&self.context, id).await),
                 Action::Finish { deleted } => return self.finish(*deleted).await,
             };
             if after == Next::Again {
                 next = after;
             }
         }
-        Ok(next)
+        failed_removal.filter(|_| next == Next::Wait).map_or(Ok(next), Err)
     }
 }

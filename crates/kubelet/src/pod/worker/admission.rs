@@ -8,39 +8,38 @@ use tricorn_client::EventKind::Warning;
 use super::handle::Stage;
 use super::{Termination, Worker};
 use crate::context::Context;
-use crate::error::Result;
 use crate::metrics::{self, Event};
 use crate::pod::observed::Waiting;
 use crate::pod::{admission, spec};
 
 impl Worker {
     /// Fails a new pod that admission rejects. A pod that already has a sandbox keeps running, whichever version of the kubelet started it.
-    pub(super) async fn admit(&mut self, pod: &Arc<Pod>) -> Result<()> {
+    pub(super) async fn admit(&mut self, pod: &Arc<Pod>) {
         let has_ended = self.sync_state.completed || spec::is_terminal(pod);
         let requested = self.shared.termination.borrow().clone();
         if let Some(termination) = requested.filter(|_| !has_ended || self.sync_state.termination.is_some()) {
             self.accept_termination(termination);
         }
         if self.shared.stage() != Stage::New || pod.spec.is_none() {
-            return Ok(());
+            return;
         }
         if !self.observed.sandboxes.is_empty() {
             if !has_ended || self.observed.containers.iter().any(|instance| instance.alive()) {
                 self.context.resources.restore(pod);
                 self.shared.advance(Stage::Admitted);
             }
-            return Ok(());
+            return;
         }
         if has_ended || self.is_ending() || self.context.sources.is_unconfirmed(pod) {
-            return Ok(());
+            return;
         }
         // Admission may wait for the Node, or for a pod that is leaving.
         let (mut pods, mut termination) = (self.pods.clone(), self.shared.termination.subscribe());
         let decision = tokio::select! {
-            decision = Box::pin(check(&self.context, pod)) => decision?,
-            true = async { pods.wait_for(|pod| pod.metadata.deletion_timestamp.is_some()).await.is_ok() } => return Ok(()),
-            true = async { termination.wait_for(Option::is_some).await.is_ok() } => return Ok(()),
-            () = self.shared.removed_from_api.cancelled() => return Ok(()),
+            decision = Box::pin(check(&self.context, pod)) => decision,
+            true = async { pods.wait_for(|pod| pod.metadata.deletion_timestamp.is_some()).await.is_ok() } => return,
+            true = async { termination.wait_for(Option::is_some).await.is_ok() } => return,
+            () = self.shared.removed_from_api.cancelled() => return,
         };
         match decision {
             Ok(()) => self.shared.advance(Stage::Admitted),
@@ -50,7 +49,6 @@ impl Worker {
                 self.accept_termination(Termination::new(reason, format!("{}{message}", admission::REJECTED)));
             }
         }
-        Ok(())
     }
 
     pub(super) fn accept_termination(&mut self, termination: Termination) {
@@ -77,12 +75,9 @@ impl Worker {
     }
 }
 
-async fn check(context: &Context, pod: &Arc<Pod>) -> Result<Result<(), Waiting>> {
-    if let Err(rejection) = context.shutdown.admit() {
-        return Ok(Err(rejection));
-    }
-    if let Err(rejection) = admission::check(context, pod).await?.and_then(|()| context.eviction.admit(pod)) {
-        return Ok(Err(rejection));
-    }
-    Ok(context.resources.admit(context, pod).await)
+async fn check(context: &Context, pod: &Arc<Pod>) -> Result<(), Waiting> {
+    context.shutdown.admit()?;
+    admission::check(context, pod)?;
+    context.eviction.admit(pod)?;
+    context.resources.admit(context, pod).await
 }

@@ -1,21 +1,27 @@
 //! Keeps a worker's state across a restart of the agent. The file is in memory, so it can be written while the disk is full, and ends with
-//! the containers at a reboot.
+//! the containers at a reboot. Only the reason for a termination is also on disk: without it, a pod that exits with 0 at a shutdown would
+//! count as succeeded after the reboot.
 
 use std::io;
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::Worker;
 use super::handle::Stage;
+use super::{Termination, Worker};
 use crate::config::KubeletConfig;
 use crate::pod::observed::SyncState;
 use crate::pod::spec;
+
+/// In the pod's directory.
+const TERMINATION_FILE: &str = "termination.json";
 
 pub(super) struct Checkpoint {
     path: PathBuf,
     /// What was last read or written. Empty if there is no file.
     content: Vec<u8>,
+    /// `None` once it is written, and for a static pod.
+    termination_path: Option<PathBuf>,
 }
 
 impl Checkpoint {
@@ -32,7 +38,19 @@ impl Checkpoint {
         if crate::sources::is_static(pod) && (state.termination.is_some() || state.completed) {
             state = SyncState::default();
         }
-        (Self { path, content }, state)
+        let termination_path = (!crate::sources::is_static(pod)).then(|| config.pod_dir(spec::uid(pod)).join(TERMINATION_FILE));
+        let on_disk = || serde_json::from_slice(&std::fs::read(termination_path.as_ref()?).ok()?).ok();
+        state.termination = state.termination.or_else(on_disk);
+        (Self { path, content, termination_path }, state)
+    }
+
+    /// Tried once. The disk may be full, and the pod's status soon has the reason too.
+    fn save_termination(&mut self, termination: &Termination) {
+        if let Some(path) = self.termination_path.take()
+            && let Err(error) = serde_json::to_vec(termination).map_err(io::Error::from).and_then(|content| std::fs::write(&path, content))
+        {
+            tracing::debug!(path = %path.display(), %error, "failed to record why a pod is terminated");
+        }
     }
 
     fn save(&mut self, state: &SyncState) -> io::Result<()> {
@@ -64,6 +82,9 @@ impl Worker {
         }
         if let Err(error) = self.checkpoint.save(&self.sync_state) {
             tracing::warn!(path = %self.checkpoint.path.display(), %error, "failed to write a pod's checkpoint");
+        }
+        if let Some(termination) = &self.sync_state.termination {
+            self.checkpoint.save_termination(termination);
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::Mutex;
@@ -14,6 +15,9 @@ use super::{Termination, Worker};
 use crate::context::Context;
 use crate::pod::observed::Observed;
 use crate::pod::{spec, status};
+
+/// How long a stopping agent waits for the start of a container.
+const LAUNCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How far a pod has come on this node. It only moves forward.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +57,8 @@ pub(super) struct Shared {
     pub retry: Notify,
     /// Held by whoever sets up or tears down the pod's volumes.
     pub volume_lock: tokio::sync::Mutex<()>,
+    /// Held while the runtime creates and starts a container.
+    pub launch_lock: tokio::sync::Mutex<()>,
     pub stage: watch::Sender<Stage>,
     pub snapshot: Mutex<Option<Arc<Snapshot>>>,
     /// The status that the API is to get.
@@ -91,7 +97,6 @@ pub struct WorkerHandle {
     pods: watch::Sender<Arc<Pod>>,
     shared: Arc<Shared>,
     ended: CancellationToken,
-    task: tokio::task::JoinHandle<()>,
 }
 
 impl WorkerHandle {
@@ -111,12 +116,22 @@ impl WorkerHandle {
                 }
             }
         };
+        let (launches, cancelled) = (shared.clone(), stop.clone());
+        // The runtime fails a container whose start is cancelled, which ends a pod that does not restart.
+        let stopped = async move {
+            cancelled.cancelled().await;
+            let _ = tokio::time::timeout(LAUNCH_TIMEOUT, launches.launch_lock.lock()).await;
+        };
         // Restarted after a panic: a pod without a worker would be taken for an orphan and terminated.
-        let task = tokio::spawn(async move {
+        tokio::spawn(async move {
             let _end = end;
-            stop.run_until_cancelled(tricorn_client::restart_on_panic(task_name, stop.clone(), work)).await;
+            tokio::select! {
+                biased;
+                () = stopped => {}
+                () = tricorn_client::restart_on_panic(task_name, stop, work) => {}
+            }
         });
-        Self { pods, shared, ended, task }
+        Self { pods, shared, ended }
     }
 
     /// Passes on a new version of the pod from the API.
@@ -198,10 +213,5 @@ impl WorkerHandle {
     /// Whether the pod has been removed from the API, or its worker has ended.
     pub fn is_removed(&self) -> bool {
         self.shared.removed_from_api.is_cancelled() || self.is_finished()
-    }
-
-    /// Waits for the worker's end.
-    pub async fn join(self) {
-        let _ = self.task.await;
     }
 }

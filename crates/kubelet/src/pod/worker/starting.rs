@@ -18,12 +18,10 @@ use crate::pod::image;
 use crate::pod::observed::{Failure, State, Waiting};
 use crate::pod::plan::{Action, Plan};
 use crate::pod::spec::{self, PodContainer};
-use crate::pod::start::{self, ContainerStart};
+use crate::pod::start::{self, CONFIG_ERROR, ContainerStart};
 
 /// How long a container waits after its start has failed. One that ran and exited has its back-off instead.
 const START_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// The waiting reason of a container that may lack a ConfigMap, a Secret or one of their keys.
-const CONFIG_ERROR: &str = "CreateContainerConfigError";
 
 /// The pull of a container's image, and the making of its request to the runtime.
 pub(super) struct Preparation {
@@ -165,7 +163,9 @@ impl Worker {
             self.sync_state.restart_backoff.insert(name.clone(), backoff);
         }
         let start = ContainerStart { context: &self.context, pod: &self.pod, pod_container, attempt, observed: &self.observed };
+        let launching = self.shared.launch_lock.lock().await;
         let id = start.launch(request).await?;
+        drop(launching);
         self.has_launched = true;
         self.sync_state.failures.remove(name);
         self.sync_state.pulls.remove(name);

@@ -136,6 +136,34 @@ fn container<'a>(status: &'a Value, field: &str) -> &'a Value {
 }
 
 #[tokio::test]
+async fn a_stopping_agent_lets_a_container_finish_its_start() {
+    let node = Node::run(json!({"initContainers": [{"name": "init"}], "containers": [{"name": "app"}]})).await;
+    node.runtime.update(|state| state.blocked.insert("StartContainer app".into()));
+    node.exit("init", 0).await;
+    node.runtime.wait_for("the call", |state| state.calls.contains(&"StartContainer app".into())).await;
+    node.stop.cancel();
+    tokio::task::yield_now().await;
+    assert!(!node.worker.is_finished());
+    node.runtime.update(|state| state.blocked.clear());
+    node.until("the worker's end", |_| node.worker.is_finished()).await;
+    assert!(node.runtime.state().is_running("app"));
+}
+
+#[tokio::test]
+async fn a_pod_that_was_terminated_before_a_reboot_has_failed_although_it_exited_with_0() {
+    let mut node = Node::run(json!({"restartPolicy": "Never", "containers": [{"name": "app"}]})).await;
+    node.until_ready().await;
+    node.worker.terminate(Termination::new("Terminated", "The node shuts down."));
+    node.worker.stopped().await;
+    node.stop.cancel();
+    node.until("the worker's end", |_| node.worker.is_finished()).await;
+    std::fs::remove_dir_all(node.context.config.checkpoints_dir().join("workers")).unwrap();
+    node.restart_agent().await;
+    let status = node.until("the end", |status| status["phase"] == "Failed").await;
+    assert_eq!((&status["reason"], container(&status, "/state/terminated/exitCode")), (&json!("Terminated"), &json!(0)));
+}
+
+#[tokio::test]
 async fn a_rule_restarts_all_containers_in_the_same_sandbox() {
     let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [55]}}]);
     let containers = json!([{"name": "a", "restartPolicy": "Never", "restartPolicyRules": rules}, {"name": "b"}]);

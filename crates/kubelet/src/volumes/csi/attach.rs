@@ -57,11 +57,19 @@ async fn reject(context: &Context, pod: &Pod, source: &Source, volumes: &str) {
     worker.terminate(Termination { reason: LIMIT_EXCEEDED.into(), message, max_grace_period: None, is_disruption: false });
 }
 
-/// What the driver's controller has said about an attached volume, such as its device.
-pub async fn publish_context(context: &Context, source: &Source) -> Result<HashMap<String, String>, String> {
+/// The VolumeAttachment of an attached volume.
+#[derive(Default)]
+pub struct Attachment {
+    pub uid: Option<String>,
+    /// What the driver's controller has said about the volume, such as its device.
+    pub publish_context: HashMap<String, String>,
+}
+
+/// Fails unless the volume is attached.
+pub async fn current(context: &Context, source: &Source) -> Result<Attachment, String> {
     let name = source.attachment_name(&context.config.node_name);
     let attachment: VolumeAttachment = api::fetch(context, None, &name).await?;
     let status = attachment.status.filter(|status| status.attached && attachment.metadata.deletion_timestamp.is_none());
     let status = status.ok_or_else(|| format!("the VolumeAttachment {name} is not attached, or is being deleted"))?;
-    Ok(status.attachment_metadata.into_iter().flatten().collect())
+    Ok(Attachment { uid: attachment.metadata.uid, publish_context: status.attachment_metadata.into_iter().flatten().collect() })
 }

@@ -9,7 +9,7 @@ use tricorn_proto::csi::NodeStageVolumeRequest;
 
 use super::records::{Published, State};
 use super::request::{self, Requests};
-use super::{Csi, Source, attach, expansion, layout};
+use super::{Csi, Source, attach, expansion, layout, teardown};
 use crate::context::Context;
 use crate::pod::spec;
 use crate::volumes::plugins::FAILED_MOUNT;
@@ -107,12 +107,30 @@ async fn stage_and_publish(csi: Arc<Csi>, requests: Requests) -> Result<(), Stri
     publish(&csi, &name, &requests, before == State::Reserved).await.map_err(|cause| step_failed(publishing, &source.name, cause))
 }
 
+/// Undoes a staging from before the volume was detached by force. Its mount has lost its device, or has not seen another node's writes.
+async fn unstage_if_stale(csi: &Csi, name: &str, requests: &Requests) -> Result<(), String> {
+    let Some(volume) = csi.records.get(name).filter(|volume| volume.staging_path.is_some()) else { return Ok(()) };
+    if volume.attachment_uid.as_ref().zip(requests.attachment_uid.as_ref()).is_none_or(|(staged, current)| staged == current) {
+        return Ok(());
+    }
+    let is_mounted = |target: &Path| csi.records.published(name, target).is_some() || mount::is_mount_point(target).unwrap_or(true);
+    if let Some((_, other)) = volume.publications.iter().find(|(target, _)| **target != requests.target && is_mounted(target)) {
+        return Err(format!(
+            "the volume was detached while the pod with the UID {} had it mounted; that pod must end first",
+            other.pod_uid
+        ));
+    }
+    teardown::unstage(csi, name, &volume).await
+}
+
 async fn stage(csi: &Csi, name: &str, requests: &Requests, request: &NodeStageVolumeRequest) -> Result<(), String> {
+    unstage_if_stale(csi, name, requests).await?;
     if csi.records.update(name, |volume| volume.is_staged) == Some(true) {
         return Ok(());
     }
     let path = PathBuf::from(&request.staging_target_path);
     let is_first_call = csi.records.update(name, |volume| volume.staging_path.replace(path.clone()).is_none()) == Some(true);
+    csi.records.update(name, |volume| volume.attachment_uid.clone_from(&requests.attachment_uid));
     csi.records.save(name).await?;
     layout::create_parent(&path, requests.volume_data.as_ref()).map_err(io_failed("create the directory of", &path))?;
     // A mount that is there already may not answer.

@@ -36,6 +36,8 @@ pub struct Volume {
     pub size_bytes: i64,
     /// Set before NodeStageVolume is called, and until NodeUnstageVolume has succeeded.
     pub staging_path: Option<PathBuf>,
+    /// The UID of the VolumeAttachment with which it was staged.
+    pub attachment_uid: Option<String>,
     /// By target path.
     pub publications: BTreeMap<PathBuf, Publication>,
     /// Whether this process has seen NodeStageVolume succeed.

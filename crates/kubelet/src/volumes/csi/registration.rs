@@ -7,12 +7,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::CSIDriver;
-use kube::ResourceExt;
+use kube::runtime::watcher::{self, Event, watcher};
+use kube::{Api, ResourceExt};
 use nix::sys::inotify::AddWatchFlags;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
+use tricorn_client::retry_watch;
 use tricorn_net::Backoff;
 use tricorn_proto::csi::NodeGetInfoResponse;
 use tricorn_proto::plugin_registration::{InfoRequest, PluginInfo, RegistrationStatus, registration_client::RegistrationClient};
@@ -21,8 +24,8 @@ use super::driver::{Driver, QUERY_TIMEOUT, call};
 use super::layout::create_directory;
 use super::registry::Registered;
 use crate::context::Context;
+use crate::volumes::if_present;
 use crate::volumes::inotify::DirectoryWatcher;
-use crate::volumes::{api, if_present};
 
 /// A socket exists a moment before its server listens, so the first retry is quick.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_mins(2));
@@ -30,8 +33,6 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration:
 const ATTEMPTS_BEFORE_WARNING: usize = 5;
 /// How often the directory is listed if it cannot be watched.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The shortest `nodeAllocatableUpdatePeriodSeconds` that the API accepts.
-const MIN_UPDATE_PERIOD: Duration = Duration::from_secs(10);
 /// The longest node ID that a CSINode takes.
 const MAX_NODE_ID_BYTES: usize = 256;
 
@@ -164,16 +165,25 @@ fn check_node_info(info: &NodeGetInfoResponse, node: Option<&Node>) -> Result<()
     node.map_or(Ok(()), |node| super::node_info::missing_labels(info, node.labels()).map(drop))
 }
 
-/// The period can change at any time, so the CSIDriver is read again and again.
+/// The period can be set or changed at any time, so the CSIDriver is watched.
 async fn update_limit_periodically(context: &Context, driver: &Arc<Driver>) {
-    let mut updated = Instant::now();
+    let by_name = watcher::Config::default().fields(&format!("metadata.name={}", driver.name));
+    let mut events = retry_watch("csidrivers", watcher(Api::<CSIDriver>::all(context.client.clone()), by_name).boxed());
+    let (mut period, mut updated) = (None::<Duration>, Instant::now());
     loop {
-        tokio::time::sleep(MIN_UPDATE_PERIOD).await;
-        let settings = api::find::<CSIDriver>(context, None, &driver.name).await.ok().flatten();
-        let seconds = settings.and_then(|settings| settings.spec.node_allocatable_update_period_seconds);
-        if seconds.is_some_and(|seconds| updated.elapsed().as_secs() >= seconds.unsigned_abs()) {
-            updated = Instant::now();
-            context.volumes.csi.registry.update_limit(driver).await;
+        tokio::select! {
+            event = events.next() => match event {
+                Some(Event::Apply(found) | Event::InitApply(found)) => {
+                    period = found.spec.node_allocatable_update_period_seconds.map(|seconds| Duration::from_secs(seconds.unsigned_abs()));
+                }
+                Some(Event::Init | Event::Delete(_)) => period = None,
+                Some(Event::InitDone) => {}
+                None => return,
+            },
+            () = tokio::time::sleep(period.unwrap_or_default().saturating_sub(updated.elapsed())), if period.is_some() => {
+                updated = Instant::now();
+                context.volumes.csi.registry.update_limit(driver).await;
+            }
         }
     }
 }

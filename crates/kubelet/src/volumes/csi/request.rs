@@ -12,6 +12,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 use tricorn_proto::csi::{NodePublishVolumeRequest, NodeStageVolumeRequest};
 
+use super::attach::Attachment;
 use super::driver::{Capability, Driver};
 use super::{Source, attach, text};
 use crate::context::Context;
@@ -28,6 +29,8 @@ pub(super) struct Requests {
     pub driver: Arc<Driver>,
     pub source: Source,
     pub target: PathBuf,
+    /// The UID of the VolumeAttachment, if the volume has one.
+    pub attachment_uid: Option<String>,
     /// `None` if the driver does not stage this volume.
     pub stage: Option<NodeStageVolumeRequest>,
     pub publish: NodePublishVolumeRequest,
@@ -66,10 +69,10 @@ pub(super) async fn build(context: &Context, pod: &Pod, source: &Source, setting
     let first_step = if source.is_inline() { publishing } else { staging };
     let driver = csi.registry.wait_for(&source.driver).await.map_err(failed(first_step))?;
     let capabilities = driver.capabilities().await.map_err(failed(first_step))?;
-    let publish_context = if is_attachable(source, settings) {
-        attach::publish_context(context, source).await.map_err(failed("MountVolume.WaitForAttach"))?
+    let Attachment { uid: attachment_uid, publish_context } = if is_attachable(source, settings) {
+        attach::current(context, source).await.map_err(failed("MountVolume.WaitForAttach"))?
     } else {
-        HashMap::new()
+        Attachment::default()
     };
 
     let (group, driver_applies_group) = (FsGroup::of(pod), capabilities.contains(&Capability::VolumeMountGroup));
@@ -118,6 +121,7 @@ pub(super) async fn build(context: &Context, pod: &Pod, source: &Source, setting
         driver,
         source: source.clone(),
         target,
+        attachment_uid,
         stage,
         publish,
         volume_data: (!source.is_block).then_some(volume_data),

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tricorn_proto::csi::{NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest};
 
-use super::records::State;
+use super::records::{State, Volume};
 use super::{Csi, plugin_name, text};
 use crate::context::Context;
 use crate::metrics::{self, Event};
@@ -92,23 +92,28 @@ async fn release(context: Arc<Context>, name: String) {
     let _guard = csi.locks.lock(&name).await;
     let Some(volume) = csi.records.get(&name).filter(|volume| volume.publications.is_empty()) else { return };
     let attempt = async {
-        if let Some(path) = &volume.staging_path {
-            // Even a call that fails may undo a part of the staging.
-            csi.records.update(&name, |volume| volume.is_staged = false);
-            let driver = csi.registry.wait_for(&volume.driver).await?;
-            let (request, started) =
-                (NodeUnstageVolumeRequest { volume_id: volume.handle.clone(), staging_target_path: text(path) }, Instant::now());
-            let unstaged = driver.node_unstage_volume(request).await;
-            metrics::record(Event::StorageOperation(&plugin_name(&volume.driver), "unmount_device", unstaged.is_ok(), started.elapsed()));
-            unstaged.map_err(|error| error.to_string())?;
-            remove(csi, path)?;
-            csi.records.update(&name, |volume| volume.staging_path = None);
-        }
+        unstage(csi, &name, &volume).await?;
         csi.records.delete(&name)
     };
     if csi.records.with_backoff(&name, "unstage", logged(&name, "unstage", attempt)).await.is_ok() && volume.is_attachable {
         context.node_status_changed.notify_one();
     }
+}
+
+/// Runs under the volume's lock.
+pub(super) async fn unstage(csi: &Csi, name: &str, volume: &Volume) -> Result<(), String> {
+    let Some(path) = &volume.staging_path else { return Ok(()) };
+    // Even a call that fails may undo a part of the staging.
+    csi.records.update(name, |volume| volume.is_staged = false);
+    let driver = csi.registry.wait_for(&volume.driver).await?;
+    let (request, started) =
+        (NodeUnstageVolumeRequest { volume_id: volume.handle.clone(), staging_target_path: text(path) }, Instant::now());
+    let unstaged = driver.node_unstage_volume(request).await;
+    metrics::record(Event::StorageOperation(&plugin_name(&volume.driver), "unmount_device", unstaged.is_ok(), started.elapsed()));
+    unstaged.map_err(|error| error.to_string())?;
+    remove(csi, path)?;
+    csi.records.update(name, |volume| volume.staging_path = None);
+    Ok(())
 }
 
 fn remove(csi: &Csi, path: &Path) -> Result<(), String> {

@@ -1,5 +1,4 @@
 //! The volume manager against a fake driver on a socket, a fake API server and real mounts.
-#![allow(clippy::unwrap_used)]
 
 mod fake_driver;
 
@@ -21,6 +20,8 @@ use crate::volumes::{self, MountedVolume, VolumeKind, mount};
 const VOLUME: &str = "kubernetes.io/csi/fake.csi.test^handle";
 const CLAIM: &str = "namespaces/n/persistentvolumeclaims/claim";
 const CSI_DRIVER: &str = "csidrivers/fake.csi.test";
+/// With the SHA-256 of "handlefake.csi.testw1".
+const ATTACHMENT: &str = "volumeattachments/csi-6232173055f7bb7a5fef43a8d35adbfef6824582102ed489fe43ff1c8f3995fb";
 
 /// What outlives an agent: the host, the driver, and the API with an attached volume.
 struct Host {
@@ -44,9 +45,7 @@ impl Host {
         let source = json!({"driver": NAME, "volumeHandle": "handle", "fsType": "ext4"});
         api.serve_claim("claim", json!({"csi": source, "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}}));
         api.merge("nodes/w1", &json!({"status": {"volumesInUse": [VOLUME], "volumesAttached": [{"name": VOLUME, "devicePath": ""}]}}));
-        // The SHA-256 of "handlefake.csi.testw1".
-        let attachment = "volumeattachments/csi-6232173055f7bb7a5fef43a8d35adbfef6824582102ed489fe43ff1c8f3995fb";
-        api.put(attachment, json!({"status": {"attached": true, "attachmentMetadata": {"device": "sdb"}}}));
+        api.put(ATTACHMENT, json!({"metadata": {"uid": "first"}, "status": {"attached": true, "attachmentMetadata": {"device": "sdb"}}}));
         let server = driver.serve(&config.kubelet_dir.join("plugins_registry/fake.sock"));
         Some(Self { api, driver, config, _server: server, _root: root })
     }
@@ -163,6 +162,20 @@ async fn a_volume_is_staged_once_when_attached_and_is_in_use_until_unstaged() {
     release.cancel();
     host.assert_clean(&agent).await;
     assert_eq!(host.driver.calls(), "stage publish publish unpublish unpublish unstage");
+}
+
+#[tokio::test]
+async fn a_volume_that_was_attached_again_is_staged_again_once_its_old_pod_has_gone() {
+    let Some(host) = Host::new() else { return };
+    let (agent, new) = (host.start().await, pod_with_claim("new", None));
+    agent.set_up(&pod_with_claim("old", None)).await.unwrap();
+    host.api.merge(ATTACHMENT, &json!({"metadata": {"uid": "second"}}));
+    assert!(agent.set_up(&new).await.unwrap_err().ends_with("that pod must end first"));
+
+    agent.remove("old").await;
+    agent.context.volumes.csi.records.forget_failures(NAME);
+    assert_eq!(read(agent.set_up(&new).await.unwrap().path.join("row")), "kept");
+    assert_eq!(host.driver.calls(), "stage publish unpublish unstage stage publish");
 }
 
 #[tokio::test]

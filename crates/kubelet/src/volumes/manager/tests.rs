@@ -1,5 +1,4 @@
 //! The volume manager against a fake API server and a real file system.
-#![allow(clippy::unwrap_used)]
 
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use serde_json::{Value, json};

@@ -65,10 +65,11 @@ impl FakeApi {
             let path = format!("{path}/{}", selector.strip_prefix("metadata.name=")?);
             if !query.contains_key("watch") {
                 let object = self.get(&path);
-                return Some(json!({"metadata": {"resourceVersion": version(&object).to_string()}, "items": [object]}));
+                let items = Vec::from_iter(object.as_object());
+                return Some(json!({"metadata": {"resourceVersion": version(&object).to_string()}, "items": items}));
             }
             let seen: u64 = query["resourceVersion"].parse().unwrap();
-            drop(self.0.subscribe().wait_for(|objects| version(&objects[&path]) > seen).await);
+            drop(self.0.subscribe().wait_for(|objects| objects.get(&path).map_or(0, version) > seen).await);
             return Some(json!({"type": "MODIFIED", "object": self.get(&path)}));
         }
         match head.method {
