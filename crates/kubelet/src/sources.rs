@@ -82,6 +82,12 @@ impl Sources {
         self.synced.send_replace(true);
     }
 
+    /// Lets containers start in a test that has no API.
+    #[cfg(test)]
+    pub(crate) fn mark_services_listed(&self) {
+        self.services.mark_listed();
+    }
+
     /// Declares that the workers are about to end although their pods go on.
     pub(crate) fn mark_unsynced(&self) {
         self.synced.send_replace(false);

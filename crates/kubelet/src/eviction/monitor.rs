@@ -204,6 +204,7 @@ mod tests {
         runtime.add_image("app:1");
         let context = Arc::new(testing::context(config, testing::unreachable_api()));
         context.node.send_replace(Some(Arc::default()));
+        context.sources.mark_services_listed();
         context.resources.start().await.unwrap();
         let mut workers = Vec::new();
         for (name, priority) in [("small", 0), ("large", 0), ("critical", 2_000_000_000)] {

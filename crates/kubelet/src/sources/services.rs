@@ -73,6 +73,11 @@ impl Services {
         Self { table: Arc::new(Mutex::new(table)), listed: CancellationToken::new() }
     }
 
+    #[cfg(test)]
+    pub fn mark_listed(&self) {
+        self.listed.cancel();
+    }
+
     /// Waits until the API has listed the Services.
     pub async fn listed(&self) {
         self.listed.cancelled().await;

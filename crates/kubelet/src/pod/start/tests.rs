@@ -85,9 +85,8 @@ async fn a_sandbox_that_lacks_its_user_namespace_restarts_its_containers_but_tak
     let root = tempfile::tempdir().unwrap();
     let context = node(root.path(), testing::unreachable_api());
     let pod_spec = json!({"hostUsers": false, "containers": [{"name": "c"}], "ephemeralContainers": [{"name": "debug"}]});
-    // A static pod does not wait for the Services.
-    let mut pod = new_pod(&context, &"0".repeat(32), pod_spec);
-    pod.metadata.annotations = Some([("kubernetes.io/config.source".into(), "file".into())].into());
+    let pod = new_pod(&context, "a", pod_spec);
+    context.sources.mark_services_listed();
     let sandbox = Sandbox { id: "s".into(), attempt: 0, ready: true, created: Default::default(), addresses: Vec::new() };
     let (observed, all) = (Observed { sandboxes: vec![sandbox], containers: Vec::new() }, spec::all_containers(&pod));
     let prepare = async |index: usize| {

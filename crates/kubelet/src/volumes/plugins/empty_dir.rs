@@ -62,7 +62,8 @@ fn make(path: &Path, medium: &Medium, group: Option<FsGroup>) -> io::Result<()> 
         Medium::Memory { size_bytes } => mount::mount_tmpfs(path, size_bytes)?,
         Medium::HugePages { page_bytes } => mount::mount_huge_pages(path, page_bytes)?,
     }
-    set_mode(path, 0o777)?;
+    // As upstream, a tmpfs keeps its sticky bit.
+    set_mode(path, if matches!(medium, Medium::Memory { .. }) { 0o1777 } else { 0o777 })?;
     group.map_or(Ok(()), |group| group.apply(path))
 }
 
@@ -91,6 +92,16 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::volumes::testing::{mode_and_group, private_mounts};
+
+    #[test]
+    fn only_a_volume_in_memory_is_sticky() {
+        let Some(root) = private_mounts() else { return };
+        for (name, medium, mode) in [("disk", Medium::Disk, 0o777), ("memory", Medium::Memory { size_bytes: None }, 0o1777)] {
+            make(&root.path().join(name), &medium, None).unwrap();
+            assert_eq!(mode_and_group(root.path().join(name)).0, mode, "{name}");
+        }
+    }
 
     #[test]
     fn the_page_size_is_one_that_the_pod_requests() {
