@@ -197,7 +197,12 @@ async fn a_kill_at_any_step_leaks_no_mount_and_loses_no_data() {
             agent.remove("u").await;
             std::future::pending::<()>().await;
         };
-        interrupt(life, host.received(step)).await;
+        let kill = async {
+            host.received(step).await;
+            // Unlike a kill, dropping the agent does not stop a removal of the pod's files that has begun.
+            eventually("the pod's files are gone", || step != "unstage" || !host.config.pod_dir("u").exists()).await;
+        };
+        interrupt(life, kill).await;
         drop(agent);
 
         let registration = CancellationToken::new();
