@@ -27,7 +27,8 @@ const MAX_MEMORY_BYTES: u64 = 2 << 30;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_api_server_conforms() {
-    let server = SingleServer::with(&["--runtime-config=api/beta=true"]).await;
+    // The metrics API has no stored objects; the node tests cover it.
+    let server = SingleServer::with(&["--runtime-config=api/beta=true", "--disable=metrics"]).await;
     let api = Api::new(server.client().await);
     let chosen = std::env::var("TRICORN_CONFORMANCE").unwrap_or_default();
     let started = std::time::Instant::now();
