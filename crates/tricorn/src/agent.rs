@@ -81,15 +81,8 @@ async fn serve(config: &Config, membership: &AgentMembership, stop: Cancellation
     let informers = Informers::new(client.clone(), shutdown.clone());
     let mut tasks = tokio::task::JoinSet::new();
     let dns_address = dns.as_ref().map(|dns| dns.address.ip());
-    let shared = network::Shared {
-        config,
-        membership,
-        node_addresses,
-        dns_address,
-        kubelet: &kubelet,
-        informers: &informers,
-        shutdown: &shutdown,
-    };
+    let shared =
+        network::Shared { config, membership, node_addresses, dns_address, kubelet: &kubelet, informers: &informers, shutdown: &shutdown };
     let network = Network::start(shared, &mut tasks)?;
     if let Some(dns) = dns {
         let (recorder, recording) = Recorder::new(client.clone(), "cluster-dns", &config.join.name, shutdown.clone());
@@ -137,7 +130,9 @@ fn configure_cni(kubelet: &mut KubeletConfig, config: &Config, is_built_in: bool
     if !is_built_in || (kubelet.runtime_endpoint.is_some() && config.cni_conf_dir.is_some()) {
         kubelet.cni_conf_dir = directory(&config.cni_conf_dir, STANDARD_CNI_CONF_DIR)?;
     } else if config.cni_conf_dir.is_some() {
-        bail!("--cni-conf-dir is for another CNI plugin (--disable network on the servers) or runtime (--container-runtime-endpoint): remove it");
+        bail!(
+            "--cni-conf-dir is for another CNI plugin (--disable network on the servers) or runtime (--container-runtime-endpoint): remove it"
+        );
     }
     if is_built_in && !kubelet.cni_bin_dir.join("bridge").is_file() {
         bail!(

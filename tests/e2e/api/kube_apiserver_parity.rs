@@ -30,9 +30,10 @@ async fn responses_match_kube_apiserver() {
         "--max-mutating-requests-inflight=300",
         "--runtime-config=certificates.k8s.io/v1beta1/clustertrustbundles=true",
     ];
-    let ours =
-        SingleServer::at_low_priority(&[&both[..], &["--audit-log-path=DATA/audit.log", "--disable=local-storage,load-balancer,metrics"]].concat())
-            .await;
+    let ours = SingleServer::at_low_priority(
+        &[&both[..], &["--audit-log-path=DATA/audit.log", "--disable=local-storage,load-balancer,metrics"]].concat(),
+    )
+    .await;
     let store = EtcdCluster::start(&binary(), &["etcd"], &ours.scratch("store"), 1).await.unwrap();
     let gates = GATES.split(' ').map(|gate| format!("{gate}=true")).collect::<Vec<_>>().join(",");
     let flags =

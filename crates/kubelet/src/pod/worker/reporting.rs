@@ -1,9 +1,11 @@
 //! Computes a pod's status and hands it on, with the events and metrics that follow from it.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus};
 use k8s_openapi::jiff::Timestamp;
+use tokio::time::Instant;
 use tricorn_client::EventKind::{Normal, Warning};
 
 use super::Worker;
@@ -11,9 +13,21 @@ use super::handle::Snapshot;
 use super::status_writer::Report;
 use crate::metrics::{self, Event};
 use crate::pod::observed::Observed;
-use crate::pod::plan::Plan;
+use crate::pod::plan::{Action, Plan};
 use crate::pod::spec::{self, PodContainer, Role};
 use crate::pod::{container, image, status};
+
+/// How long the status may hide that a changed container has stopped and its replacement does not run yet. As upstream, a quick replacement
+/// does not make the pod unready.
+pub(super) const REPLACEMENT_DELAY: Duration = Duration::from_secs(3);
+
+/// Whether the plan starts a container in place of an instance with another definition.
+fn is_replacing(pod_containers: &[PodContainer], observed: &Observed, plan: &Plan) -> bool {
+    pod_containers.iter().any(|PodContainer { container, .. }| {
+        plan.actions.iter().any(|action| matches!(action, Action::Start { name, .. } if *name == container.name))
+            && observed.latest(&container.name).is_some_and(|last| last.hash != spec::container_hash(container))
+    })
+}
 
 impl Worker {
     /// Computes the status, and passes it to the handle and the status writer. It does not wait for the API.
@@ -45,10 +59,13 @@ impl Worker {
         let api_uid = self.context.sources.api_uid(&pod);
         let snapshot = Snapshot { pod, status: status.clone(), observed: self.observed.clone(), local_pod: OnceLock::new() };
         *self.shared.snapshot.lock() = Some(Arc::new(snapshot));
+        let is_replacing = is_replacing(pod_containers, observed, plan);
         self.shared.report.send_if_modified(|report| {
             let is_new = !Arc::ptr_eq(&report.status, &status) || report.api_uid != api_uid;
-            *report = Report { version: report.version + u64::from(is_new), api_uid, status };
-            is_new
+            let not_before = is_replacing.then(|| report.not_before.unwrap_or_else(|| Instant::now() + REPLACEMENT_DELAY));
+            let is_changed = is_new || not_before != report.not_before;
+            *report = Report { version: report.version + u64::from(is_new), api_uid, status, not_before };
+            is_changed
         });
         self.record_backoff_events(plan);
     }

@@ -32,6 +32,8 @@ pub(super) struct Report {
     /// The UID of the API object. A static pod has none until it has a mirror pod.
     pub api_uid: Option<String>,
     pub status: Arc<PodStatus>,
+    /// Set if a newer status is expected soon: this one is written only if none has come by then.
+    pub not_before: Option<Instant>,
 }
 
 /// The last status that the API is known to have had.
@@ -70,7 +72,7 @@ impl StatusWriter {
         let mut failures = 0_u32;
         loop {
             let (report, pod) = (reports.borrow_and_update().clone(), self.pods.borrow_and_update().clone());
-            let due = self.due(&report, &pod);
+            let due = self.due(&report, &pod).map(|due| due.max(report.not_before.unwrap_or(due)));
             if due.is_some_and(|due| due <= Instant::now()) {
                 if let Err(error) = Box::pin(self.write(&report, &pod)).await {
                     self.warn(&pod, &error);

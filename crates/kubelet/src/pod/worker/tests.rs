@@ -164,6 +164,21 @@ async fn a_pod_that_was_terminated_before_a_reboot_has_failed_although_it_exited
 }
 
 #[tokio::test]
+async fn a_new_image_makes_the_pod_unready_only_if_its_start_is_slow() {
+    let node = Node::run(json!({"containers": [{"name": "app"}]})).await;
+    let is_written = |ready: &str| node.api.statuses.lock().last().is_some_and(|status| condition(status, "Ready")["status"] == ready);
+    node.until("Ready in the API", |_| is_written("True")).await;
+    node.runtime.add_image("app:2");
+    node.runtime.update(|state| state.blocked.insert("StartContainer app".into()));
+    let changed = Instant::now();
+    node.change("/spec/containers/0/image", "app:2".into());
+    node.until("not Ready in the API", |_| is_written("False")).await;
+    assert!(changed.elapsed() >= reporting::REPLACEMENT_DELAY);
+    node.runtime.update(|state| state.blocked.clear());
+    node.until("Ready again", |_| is_written("True")).await;
+}
+
+#[tokio::test]
 async fn a_rule_restarts_all_containers_in_the_same_sandbox() {
     let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [55]}}]);
     let containers = json!([{"name": "a", "restartPolicy": "Never", "restartPolicyRules": rules}, {"name": "b"}]);
