@@ -139,9 +139,10 @@ impl TestCluster {
 
     /// Applies a manifest given as text.
     pub async fn apply(&self, manifest: &str) -> CommandOutput {
-        let path = self.scratch("manifest.yaml");
-        std::fs::write(&path, manifest).expect("write the manifest");
-        self.kubectl_args(&["apply", "-f", path.to_str().expect("a path")]).await
+        // A file of its own, since calls may overlap.
+        let file = tempfile::Builder::new().suffix(".yaml").tempfile_in(self.dir.path()).expect("create a file for the manifest");
+        std::fs::write(&file, manifest).expect("write the manifest");
+        self.kubectl_args(&["apply", "-f", file.path().to_str().expect("a path")]).await
     }
 
     /// Runs a command on a host, or on `client`, the machine outside the cluster.
