@@ -268,7 +268,7 @@ impl PodManager {
 
     fn start_worker(&mut self, pod: Arc<Pod>) -> Arc<WorkerHandle> {
         let uid = spec::uid(&pod).to_owned();
-        // Locked first, so that whoever looks for the worker finds it as soon as it has created anything.
+        // Locked first, so that other tasks find the worker as soon as it has created anything.
         let mut pods = self.context.pods.lock();
         let handle = Arc::new(WorkerHandle::start(self.context.clone(), pod.clone(), self.workers_stop.clone()));
         pods.insert(uid.clone(), handle.clone());

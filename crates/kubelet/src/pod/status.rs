@@ -56,7 +56,7 @@ pub fn status(input: Input<'_>) -> PodStatus {
     if finished {
         containers::end_waiting(&mut init, &mut main, conditions::is_true(previous, "Initialized"));
     }
-    // A terminal phase is final, whoever has set it.
+    // A terminal phase is final, also if another component has set it.
     let terminal = pod.status.as_ref().filter(|_| spec::is_terminal(pod)).or(Some(previous).filter(|status| phase::is_terminal(status)));
     let termination = sync_state.termination.as_ref().filter(|_| finished);
     let phase = match terminal.and_then(|status| status.phase.as_deref()) {

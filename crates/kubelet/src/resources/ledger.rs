@@ -19,7 +19,7 @@ pub(super) struct Entry {
     pub(super) pod: Pod,
     pub(super) requests: Amounts,
     pub(super) ports: Vec<HostPort>,
-    /// Whether the pod is being stopped to make room for a critical one.
+    /// Whether the pod is being stopped to free resources for a critical one.
     pub(super) is_preempted: bool,
 }
 
@@ -116,7 +116,7 @@ impl Ledger {
     /// Allocates the resizes that fit, and returns their pods. Those that need no more go first, then by priority, class and age.
     pub(super) fn allocate_resizes(&mut self, allocatable: &Amounts) -> Vec<String> {
         let mut allocated = Vec::new();
-        // Each one can make room for others, by giving up one resource as it takes another.
+        // Each one can let others fit, by giving up one resource as it takes another.
         loop {
             let fitting = self.resizes.iter().filter(|(uid, _)| self.pending(uid, allocatable).is_none());
             let first = fitting.min_by_key(|(uid, resize)| {

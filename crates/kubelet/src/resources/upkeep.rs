@@ -18,7 +18,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// The top of the default `--cgroup-root`. Unlike a parent that the administrator has chosen, it holds nothing but pods.
 const DEFAULT_TOP_GROUP: &str = "/tricorn";
 
-/// Limits all pods together. Cgroup v1 refuses a memory limit below the current usage, so this is repeated until evictions have made room.
+/// Limits all pods together. Cgroup v1 refuses a memory limit below the current usage, so this is repeated until evictions have freed enough.
 pub(super) async fn enforce_allocatable(context: &Context) {
     while let Err(error) = limit_all_pods(&context.resources).await {
         tracing::warn!(%error, "failed to limit the pods to the node's allocatable resources; retrying");

@@ -55,7 +55,7 @@ pub(super) struct Shared {
     pub refresh: Notify,
     /// Ends the wait after a start that failed for a missing object.
     pub retry: Notify,
-    /// Held by whoever sets up or tears down the pod's volumes.
+    /// Held while the pod's volumes are set up or torn down.
     pub volume_lock: tokio::sync::Mutex<()>,
     /// Held while the runtime creates and starts a container.
     pub launch_lock: tokio::sync::Mutex<()>,

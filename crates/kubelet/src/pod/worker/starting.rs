@@ -66,7 +66,7 @@ impl Worker {
         }
     }
 
-    /// Whether anything may be started now. Whoever changes that wakes the worker.
+    /// Whether anything may be started now. A change of this wakes the worker.
     fn may_start(&self) -> bool {
         self.shared.stage() == Stage::Admitted && !self.is_ending() && !self.context.shutdown.is_shutting_down()
     }
