@@ -64,7 +64,8 @@ async fn kubectl_explains_every_kind() {
     let kubectl = async |line: &[&str]| run(&program, line, &[("KUBECONFIG", &kubeconfig), ("HOME", &home)]).await.ok();
     let resources = kubectl(&["api-resources", "--no-headers"]).await;
     assert!(resources.lines().count() > 60, "{resources}");
-    for line in resources.lines() {
+    // The built-in metrics API has no OpenAPI schema.
+    for line in resources.lines().filter(|line| !line.contains("metrics.k8s.io")) {
         let [name, .., version, _, kind] = line.split_whitespace().collect::<Vec<_>>()[..] else { panic!("{line}") };
         let text = kubectl(&["explain", name, "--api-version", version, "--recursive"]).await;
         assert!(text.contains(kind) && text.contains("ownerReferences") && !text.contains("<empty>"), "{text}");
