@@ -26,6 +26,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(900);
 const REPORT_INTERVAL: Duration = Duration::from_secs(300);
 /// The least time between two syncs, so that a burst of changes, or a fight with another writer, costs few writes.
 const MIN_SYNC_GAP: Duration = Duration::from_millis(20);
+/// How long a deleted Node stays away, so that `kubectl replace --force` can create it again first.
+const REGISTER_AGAIN_DELAY: Duration = Duration::from_secs(5);
 /// Tells the attach/detach controller that it attaches this node's volumes.
 const CONTROLLER_MANAGED_ATTACH: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 
@@ -132,7 +134,12 @@ impl<'a> Syncer<'a> {
         let metadata = ObjectMeta { name: Some(self.name().into()), labels: Some(info::labels(config)), annotations, ..Default::default() };
         self.next_read = Instant::now() + SYNC_INTERVAL;
         let mut events = Vec::new();
-        let node = match self.api.get_opt(self.name()).await.map_err(self.failed("get"))? {
+        let mut found = self.api.get_opt(self.name()).await.map_err(self.failed("get"))?;
+        if found.is_none() && self.labelled.take().is_some() {
+            tokio::time::sleep(REGISTER_AGAIN_DELAY).await;
+            found = self.api.get_opt(self.name()).await.map_err(self.failed("get"))?;
+        }
+        let node = match found {
             Some(node) if self.labelled.is_some() && node.metadata.uid == self.labelled => return Ok(node),
             Some(_) => {
                 let patch = Patch::Merge(json!({"metadata": metadata}));
