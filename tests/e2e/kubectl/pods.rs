@@ -37,9 +37,9 @@ async fn talker(k: &Kubectl) {
     if k.supports(23, "debug with the current ephemeral containers API") {
         debug(k).await;
     }
-    for what in ["pods", "node", "pod talker --containers"] {
-        k.fails(&format!("top {what}"), &["Metrics API not available"]).await;
-    }
+    k.until("top pods", &["NAME CPU(cores) MEMORY(bytes)", "talker"]).await;
+    k.until("top node", &["w1", "w2"]).await;
+    k.until("top pod talker --containers", &["talker first", "talker second"]).await;
     k.succeeds("delete pod talker crasher", &["pod \"talker\" deleted", "pod \"crasher\" deleted"]).await;
 }
 

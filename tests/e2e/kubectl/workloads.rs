@@ -86,9 +86,9 @@ async fn scaled(k: &Kubectl) {
         k.succeeds("wait --for=jsonpath={.status.readyReplicas}=1 deployment/roll --timeout=60s", &["condition met"]).await;
     }
     // The printed target depends on the kubectl version; the created object does not.
-    k.succeeds("autoscale deployment roll --min=2 --max=5 --cpu-percent=70", &["horizontalpodautoscaler.autoscaling/roll autoscaled"])
+    k.succeeds("autoscale deployment roll --min=1 --max=5 --cpu-percent=70", &["horizontalpodautoscaler.autoscaling/roll autoscaled"])
         .await;
-    k.succeeds("get hpa roll", &["Deployment/roll", "/70% 2 5"]).await;
+    k.succeeds("get hpa roll", &["Deployment/roll", "/70% 1 5"]).await;
     k.fails(k.since(34, "autoscale deployment roll --max=5 --cpu=70%", "autoscale deployment roll --max=5"), &["\"roll\" already exists"])
         .await;
 }
