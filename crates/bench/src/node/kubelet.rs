@@ -16,8 +16,14 @@ use tokio::process::{Child, Command};
 use super::Cluster;
 use super::pods::poll;
 
-/// The kubelet sets sysctls of the whole machine. This keeps it from doing so, and `KubeletInUserNamespace` lets it go on regardless.
-const SCRIPT: &str = r#"for dir in /proc/sys/vm /proc/sys/kernel; do mount --bind -o ro "$dir" "$dir"; done; exec "$@""#;
+/// The kubelet sets sysctls of the whole machine. On the worker, it gets copies of their files instead.
+const SCRIPT: &str = r#"
+for name in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys kernel/keys/root_maxbytes; do
+  copy=$(mktemp -p /run)
+  cat "/proc/sys/$name" > "$copy"
+  mount --bind "$copy" "/proc/sys/$name"
+done
+exec "$@""#;
 
 /// A kubelet whose Node is Ready. It is killed on drop.
 pub(super) struct Kubelet {
@@ -82,7 +88,6 @@ fn write_configuration(cluster: &Cluster, dir: &Path) -> Result<()> {
         // The paused agent still has 10250.
         "port": 10251,
         "failSwapOn": false, "failCgroupV1": false,
-        "featureGates": {"KubeletInUserNamespace": true},
         // On a nearly full disk it would evict the pods, and remove their image.
         "evictionHard": {"memory.available": "100Mi"}, "imageGCHighThresholdPercent": 100,
     });
