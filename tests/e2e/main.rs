@@ -10,6 +10,7 @@ mod etcd;
 mod kubectl;
 mod network;
 mod node;
+mod operations;
 mod operator;
 mod released;
 mod workloads;

@@ -143,3 +143,25 @@ mod tests {
         assert_eq!(at(500, 0), 1_000_000_500);
     }
 }
+
+/// Where and when a server saves backups. SKELETON
+#[derive(Clone, Debug, Default)]
+pub struct BackupConfig {}
+
+/// The newest verified backup.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct LastBackup {
+    /// When it was taken, in seconds since 1970.
+    pub time: i64,
+    /// Its file or S3 URL.
+    pub location: String,
+    /// The server that took it.
+    pub server: String,
+    /// Why the latest attempt failed, if it did.
+    pub error: Option<String>,
+}
+
+/// The newest backup that this server's replica knows of. Needs no quorum. SKELETON
+pub async fn last_backup(_store: &tricorn_store::Store) -> Result<Option<LastBackup>> {
+    Ok(None)
+}

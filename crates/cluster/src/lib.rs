@@ -9,11 +9,17 @@ mod error;
 mod history;
 pub mod join;
 mod keys;
+pub mod manifests;
 mod node_names;
 pub mod protocol;
+pub mod revocation;
+pub mod rotation;
 pub mod routes;
 mod server_file;
+pub mod skew;
+pub mod status;
 mod tokens;
+pub mod vip;
 
 pub use certificates::{KUBELET_CLIENT, ServerCertificates, ServerNames};
 pub use keys::ClusterKeys;

@@ -1,13 +1,19 @@
 //! The routes under `/tricorn/v1/`. The API server authenticates the request; each handler authorizes it by the user's groups.
 
+mod backups;
 mod certificates;
+mod health;
 mod join;
 mod members;
+mod revocations;
+mod rotation;
 mod store;
 #[cfg(test)]
 mod testing;
 mod tokens;
 
+use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
@@ -19,6 +25,7 @@ use http::StatusCode;
 use tricorn_meta::UserInfo;
 use tricorn_registry::{Encryption, Store};
 
+use crate::backup::BackupConfig;
 use crate::certificates::ServerCertificates;
 use crate::error::ApiError;
 use crate::keys::ClusterKeys;
@@ -50,6 +57,12 @@ pub struct RouteState {
     pub settings: NetworkSettings,
     /// The components that are switched off.
     pub disabled: Vec<Addon>,
+    /// The server's data directory.
+    pub data_dir: PathBuf,
+    /// The API's virtual IP, as this server was given it.
+    pub vip: Option<IpAddr>,
+    /// Where and when this server saves backups.
+    pub backups: BackupConfig,
     /// The API's port, the same on every server.
     pub api_port: u16,
 }
@@ -79,6 +92,10 @@ pub fn router(state: RouteState) -> Router {
         .route("/quota/{bytes}", put(store::set_quota))
         .route("/snapshot", get(store::snapshot))
         .route("/history", post(store::object_history))
+        .merge(backups::routes())
+        .merge(health::routes())
+        .merge(revocations::routes())
+        .merge(rotation::routes())
         .route_layer(middleware::from_fn(require_known_group))
         .route("/authority", get(authority))
         .with_state(Arc::new(state));

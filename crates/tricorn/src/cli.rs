@@ -48,6 +48,10 @@ enum Action {
     Token(commands::token::Args),
     Member(commands::member::Args),
     Quota(commands::quota::Args),
+    Backup(Box<commands::backup::Args>),
+    Restore(Box<commands::restore::Args>),
+    Doctor(Box<commands::doctor::Args>),
+    Uninstall(Box<commands::uninstall::Args>),
     Snapshot(commands::snapshot::Args),
     Storage(commands::storage::Args),
     Certs(commands::certs::Args),
@@ -56,6 +60,7 @@ enum Action {
     Network(commands::network::Args),
     Bench(Box<commands::bench::Args>),
     Version(commands::version::Args),
+    Manual(commands::manual::Args),
     Completion(commands::completion::Args),
 }
 
@@ -92,7 +97,7 @@ impl Action {
         let outcome = match self {
             Self::Up(args) => Box::pin(args.run()).await,
             Self::Down(args) => args.run().await,
-            Self::Status(args) => args.run().await,
+            Self::Status(args) => return Box::pin(args.run()).await,
             Self::Host(args) => args.run().await,
             Self::Server(args) => Box::pin(args.run()).await,
             Self::Agent(args) => Box::pin(args.run()).await,
@@ -101,6 +106,10 @@ impl Action {
             Self::Token(args) => args.run().await,
             Self::Member(args) => args.run().await,
             Self::Quota(args) => args.run().await,
+            Self::Backup(args) => Box::pin(args.run()).await,
+            Self::Restore(args) => Box::pin(args.run()).await,
+            Self::Doctor(args) => Box::pin(args.run()).await,
+            Self::Uninstall(args) => Box::pin(args.run()).await,
             Self::Snapshot(args) => args.run().await,
             Self::Storage(args) => Box::pin(args.run()).await,
             Self::Certs(args) => args.run().await,
@@ -109,6 +118,7 @@ impl Action {
             Self::Network(args) => return Box::pin(args.run()).await,
             Self::Bench(args) => Box::pin(args.run()).await,
             Self::Version(args) => args.run(),
+            Self::Manual(args) => args.run(Cli::command()),
             Self::Completion(args) => args.run(Cli::command()),
         };
         outcome.map(|()| ExitCode::SUCCESS)

@@ -1,11 +1,19 @@
 //! Wires up a server: the store, the etcd API, the Kubernetes API and, on the leader, the controllers and the scheduler.
 
+mod access;
 mod api;
+mod backup;
 mod config;
 mod encryption;
 mod leader;
+pub mod manifests;
+pub mod metrics;
 mod networks;
+mod readiness;
+mod services;
 mod store;
+pub mod vip;
+pub mod worker;
 
 pub use config::{ApiSettings, Config, https_url};
 pub use encryption::EncryptionFile;
@@ -29,6 +37,7 @@ use tricorn_store_rocksdb::RocksDisk;
 use crate::process::lock;
 use crate::store::{close_store, open_store};
 use leader::LeaderComponents;
+use services::Running;
 
 /// Runs a server until `stop` is cancelled or the store fails, then shuts it down gracefully.
 pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
@@ -43,23 +52,25 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
     };
     let Some(membership) = join_server(&config.join, &RocksDisk::at(data_dir), new_settings, &stop).await? else { return Ok(()) };
 
-    let (api_url, names) = (https_url(config.advertise_address, config.api_port), api::server_names(&config, &membership.settings)?);
+    let (api_url, names) = (
+        https_url(config.vip.address.unwrap_or(config.advertise_address), config.api_port),
+        api::server_names(&config, &membership.settings)?,
+    );
     let certificates = Arc::new(ServerCertificates::issue(membership.keys.clone(), data_dir, api_url, names)?);
     // Started before the store: certificates that were issued with a wrong clock would keep this server from ever finding a leader.
     let _renewal = AbortOnDropHandle::new(tokio::spawn(certificates.clone().renew_periodically()));
 
     let store_config = store::store_config(&config, &membership, &certificates)?;
     let Some(store) = open_store(store_config, &stop).await.context("open the store")? else { return Ok(()) };
-    match membership.complete(&config.join, &store, &stop).await {
-        Ok(true) => serve(&config, &membership, &certificates, &store, listener, &stop).await?,
-        Ok(false) => {}
-        Err(error) => {
-            // Without a cancelled token, `close_store` would wait for the store to fail.
-            stop.cancel();
-            return close_store(&store, data_dir, &stop).await.and(Err(error));
-        }
+    let served = match membership.complete(&config.join, &store, &stop).await {
+        Ok(true) => Box::pin(serve(&config, &membership, &certificates, &store, listener, &stop)).await,
+        other => other.map(drop),
+    };
+    if served.is_err() {
+        // Without a cancelled token, `close_store` would wait for the store to fail.
+        stop.cancel();
     }
-    close_store(&store, data_dir, &stop).await
+    close_store(&store, data_dir, &stop).await.and(served)
 }
 
 /// Serves both APIs until `stop` is cancelled or the store fails.
@@ -99,11 +110,14 @@ async fn serve(
     let components = LeaderComponents { name: name.clone(), api: api.clone(), controllers };
     let leader = tokio::spawn(leader::run(components, store.clone(), stop_leader.clone()));
 
-    tokio::select! {
-        () = stop.cancelled() => {}
-        _ = store.failure() => {}
-    }
-    tracing::info!(server = name, "shutting down");
+    let stop_services = stop.child_token();
+    let stopping = async {
+        stop_services.run_until_cancelled(store.failure()).await;
+        tracing::info!(server = name, "shutting down");
+        stop_services.cancel();
+    };
+    let (served, ()) =
+        tokio::join!(services::run(Running { config, membership, certificates, store, api: &api }, &stop_services), stopping);
     // Leadership goes first, so that the other servers need no election timeout to take over.
     store.step_down().await;
     stop_leader.cancel();
@@ -116,7 +130,7 @@ async fn serve(
     if let Some(audit) = &config.api.audit {
         audit.flush().await;
     }
-    Ok(())
+    served
 }
 
 /// Binds the API's port and checks that the store's ports are free, before anything is created.

@@ -21,7 +21,10 @@ const MODULE_ORDER: &[(&str, &str)] = &[
     ("etcd-api", "error authn budget transport config services metrics http inspect server"),
     ("controllers", "config framework apps auth autoscaling batch lifecycle network node policy storage"),
     ("network", "error readiness kernel testing pods policy load_balancer"),
-    ("cluster", "protocol error node_names server_file keys tokens backup certificates history join routes"),
+    (
+        "cluster",
+        "protocol error skew node_names server_file keys revocation tokens backup certificates rotation history vip manifests status join routes",
+    ),
     ("tricorn", "version process progress yaml logging admin store agent config_file etcd server commands cli"),
 ];
 

@@ -13,7 +13,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "components",
         &["store", "store-rocksdb", "registry", "admission", "controllers", "scheduler", "kubelet", "network", "proxy", "dns", "client"],
     ),
-    ("servers", &["etcd-api", "apiserver", "cluster"]),
+    ("servers", &["etcd-api", "apiserver", "cluster", "host"]),
     ("development", &["testbed", "sim", "bench", "xtask"]),
     ("binary", &["tricorn"]),
     ("tests", &["e2e", "jepsen", "fuzz"]),

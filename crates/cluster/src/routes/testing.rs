@@ -45,6 +45,9 @@ pub(super) fn route_state(store: &Store, keys: &Arc<ClusterKeys>, dir: &std::pat
         tokens: JoinTokens::new(store.clone(), keys.ca.hash()),
         settings,
         disabled: Vec::new(),
+        data_dir: dir.to_owned(),
+        vip: None,
+        backups: Default::default(),
         api_port: 6443,
     }
 }

@@ -2,7 +2,10 @@
 
 mod api;
 mod auth;
+mod backup;
+mod metrics;
 mod tokens;
+mod vip;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -123,6 +126,12 @@ pub struct Args {
     log: LogFlags,
     #[command(flatten)]
     api: api::Flags,
+    #[command(flatten)]
+    vip: vip::Flags,
+    #[command(flatten)]
+    backup: backup::Flags,
+    #[command(flatten)]
+    metrics: metrics::Flags,
 }
 
 /// Kubernetes relies on etcd's default limits, so they can only be raised.
@@ -149,10 +158,16 @@ impl Args {
         let [cluster_cidr, service_cidr] =
             [&self.cluster_cidr, &self.service_cidr].map(|ranges| ranges.iter().map(|range| range.trim()).collect::<Vec<_>>().join(","));
         let cluster_dns = self.cluster_dns.map_or_else(|| server::default_cluster_dns(&service_cidr), Ok)?;
+        let data_dir = std::path::absolute(&self.data_dir)?;
         let config = server::Config {
+            vip: self.vip.config()?,
+            backups: self.backup.config(&data_dir)?,
+            metrics: self.metrics.config()?,
+            manifests: server::manifests::Config::default(),
+            worker: None,
             join: ServerJoinConfig {
                 name,
-                data_dir: std::path::absolute(&self.data_dir)?,
+                data_dir,
                 peer_url: server::https_url(advertise_address, self.peer_port),
                 cluster_init: self.cluster_init,
                 servers: self.join,

@@ -20,7 +20,11 @@ pub struct Args {
 impl Args {
     /// Queries every server, and prints the result.
     #[allow(clippy::print_stdout)]
-    pub async fn run(self) -> Result<()> {
+    pub async fn run(self) -> Result<std::process::ExitCode> {
+        self.show().await.map(|()| std::process::ExitCode::SUCCESS)
+    }
+
+    async fn show(self) -> Result<()> {
         let status = status(&self.data_dir.file()?).await?;
         if self.output.is_some() {
             println!("{}", serde_json::to_string(&status)?);

@@ -28,7 +28,7 @@ pub fn server_names(config: &Config, settings: &NetworkSettings) -> Result<Serve
         address: config.advertise_address,
         service: api_service_address(&settings.service_cidr)?,
         domain: settings.cluster_domain.clone(),
-        extra_sans: config.tls_san.clone(),
+        extra_sans: config.tls_san.iter().cloned().chain(config.vip.address.map(|vip| vip.to_string())).collect(),
     })
 }
 
@@ -86,6 +86,9 @@ pub fn api_config(
         tokens,
         settings: settings.clone(),
         disabled: config.disabled.clone(),
+        data_dir: config.join.data_dir.clone(),
+        vip: config.vip.address,
+        backups: config.backups.clone(),
         api_port: config.api_port,
     });
     Ok(api)

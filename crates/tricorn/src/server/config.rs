@@ -47,6 +47,16 @@ pub struct Config {
     pub cache_bytes: usize,
     /// The settings of the Kubernetes API.
     pub api: ApiSettings,
+    /// The API's virtual IP.
+    pub vip: super::vip::Config,
+    /// Scheduled backups.
+    pub backups: tricorn_cluster::backup::BackupConfig,
+    /// The metrics port.
+    pub metrics: super::metrics::Config,
+    /// The directory of manifests that are kept applied.
+    pub manifests: super::manifests::Config,
+    /// The worker that runs in this process, with `--worker`.
+    pub worker: Option<super::worker::Config>,
 }
 
 impl Config {

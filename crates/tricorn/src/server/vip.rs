@@ -1,0 +1,18 @@
+//! SKELETON
+
+use anyhow::Result;
+use tokio_util::sync::CancellationToken;
+
+use super::Running;
+
+/// The settings.
+#[derive(Clone, Debug, Default)]
+pub struct Config {
+    /// The address of `--vip`.
+    pub address: Option<std::net::IpAddr>,
+}
+
+/// Runs until `stop` is cancelled.
+pub(super) async fn run(_server: Running<'_>, _stop: &CancellationToken) -> Result<()> {
+    Ok(())
+}
