@@ -124,6 +124,7 @@ pub async fn run(args: &NodeArgs, cluster: &Cluster, on_worker: Command, dir: &P
     let mut peer = None;
     if let Some(program) = &args.kubelet {
         progress("starting the kubelet");
+        let _log = kubelet::discard_runtime_log(&cluster.runtime_socket).await.context("read containerd's log in place of the agent")?;
         let _paused = Stopped::new(cluster.agent_pid)?;
         let kubelet = Kubelet::start(program, cluster, on_worker, &client, &dir.join("kubelet")).await?;
         peer = Some(measure(args, &pods, "kubelet", kubelet.pid(), progress).await?);

@@ -11,7 +11,10 @@ use kube::config::Kubeconfig;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use serde_json::json;
+use tokio::net::UnixStream;
+use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::Cluster;
 use super::pods::poll;
@@ -72,6 +75,13 @@ impl Drop for Kubelet {
             let _ = killpg(Pid::from_raw(parent.cast_signed()), Signal::SIGKILL);
         }
     }
+}
+
+/// Empties the pipe that containerd logs to, until the result is dropped. The paused agent does not, and containerd would block.
+pub(super) async fn discard_runtime_log(socket: &Path) -> Result<AbortOnDropHandle<std::io::Result<u64>>> {
+    let pid = UnixStream::connect(socket).await?.peer_cred()?.pid().context("find containerd's process")?;
+    let mut log = pipe::OpenOptions::new().open_receiver(format!("/proc/{pid}/fd/2"))?;
+    Ok(AbortOnDropHandle::new(tokio::spawn(async move { tokio::io::copy(&mut log, &mut tokio::io::sink()).await })))
 }
 
 fn write_configuration(cluster: &Cluster, dir: &Path) -> Result<()> {
