@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
 use tricorn_apiserver::FrontProxy;
+use tricorn_client::{ClientIdentity, RemoteConfig, Servers, remote};
 use tricorn_net::Backoff;
 use tricorn_pki::files::{read, read_identity, write_identity, write_private};
 use tricorn_pki::{Authority, Credentials, Kubeconfig, Profile, RotatingIdentity, certificate_info};
@@ -19,6 +20,8 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_hours(1);
 const FIRST_CHECK_DELAY: Duration = Duration::from_secs(15);
 /// The lifetime of the certificates of servers, agents and the administrator.
 pub const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(365 * 24);
+/// The lifetime of the certificate for a request to another server. It is used at once, but clocks may differ.
+const ADMIN_CLIENT_LIFETIME: Duration = Duration::from_hours(1);
 /// The common name by which kubelets recognize an API server.
 pub const KUBELET_CLIENT: &str = "kube-apiserver-kubelet-client";
 
@@ -80,6 +83,10 @@ impl ServerCertificates {
     pub fn issue(keys: Arc<ClusterKeys>, data_dir: &Path, api_url: String, names: ServerNames) -> Result<Self> {
         let pki = data_dir.join("pki");
         issue_certificates(&keys, &pki, &names, Renewal::Due)?;
+        // A server whose disk is full must still start.
+        if let Err(error) = keys.complete_files(&pki) {
+            tracing::warn!(error = format!("{error:#}"), "failed to write a file of the cluster's keys");
+        }
         let rotating = |name: &str| -> Result<_> { Ok(RotatingIdentity::new(&read_identity(&pki, name)?)?) };
         Ok(Self {
             server: rotating("server")?,
@@ -92,6 +99,24 @@ impl ServerCertificates {
             names,
             write_lock: Mutex::default(),
         })
+    }
+
+    /// The cluster's current keys. A rotation replaces them, so do not keep the result.
+    pub fn keys(&self) -> Arc<ClusterKeys> {
+        self.keys.clone()
+    }
+
+    /// A client of the API at `url` that authenticates as an administrator for the next hour. It is for requests to other servers.
+    pub fn admin_client(&self, url: &str) -> Result<kube::Client> {
+        let keys = self.keys();
+        let identity = keys.ca.issue(&Profile::client("tricorn:server", &["system:masters"], ADMIN_CLIENT_LIFETIME), SystemTime::now())?;
+        Ok(remote(&RemoteConfig {
+            servers: Servers::new(&[url.parse()?])?,
+            ca_pem: keys.trusted_ca_pem(),
+            identity: Some(Arc::new(ClientIdentity::new(&identity.certificate_pem, &identity.key_pem)?)),
+            bearer_token: None,
+            default_namespace: "default".into(),
+        })?)
     }
 
     /// Renews certificates that expire soon or are not valid yet. Checks hourly, and more often after startup, when NTP may step the clock.

@@ -8,6 +8,7 @@ use anyhow::{Context, bail};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tricorn_pki::SymmetricKey;
 use tricorn_proto::etcdserverpb::AlarmMember;
 
 /// The prefix of every route.
@@ -29,6 +30,16 @@ pub struct JoinServerRequest {
     /// The member id in its data directory, if an earlier attempt already created the store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member_id: Option<u64>,
+    /// False for a release that knows neither IPv6, nor the key for Secrets, nor rotated keys.
+    #[serde(default)]
+    pub is_recent: bool,
+}
+
+impl JoinServerRequest {
+    /// The request of a server of this release.
+    pub fn new(name: String, peer_url: String, member_id: Option<u64>) -> Self {
+        Self { name, peer_url, member_id, is_recent: true }
+    }
 }
 
 /// Everything a new server needs, including all of the cluster's private keys. Sent only over TLS, to the holder of a server token.
@@ -44,6 +55,12 @@ pub struct JoinServerResponse {
     pub etcd_ca_key: String,
     /// The private key that signs service account tokens.
     pub service_account_key: String,
+    /// The key for Secrets at rest, if the cluster has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secrets_key: Option<SymmetricKey>,
+    /// The secret that encrypts backups. If it is absent, it is derived from the etcd CA's key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_secret: Option<String>,
     /// Peer URLs of the members.
     pub peers: Vec<String>,
     /// The cluster's network settings.

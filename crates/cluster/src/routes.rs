@@ -28,7 +28,6 @@ use tricorn_registry::{Encryption, Store};
 use crate::backup::BackupConfig;
 use crate::certificates::ServerCertificates;
 use crate::error::ApiError;
-use crate::keys::ClusterKeys;
 use crate::protocol::{Addon, BASE_PATH, NetworkSettings, ServerStatus};
 use crate::tokens::{AGENT_JOINERS, JoinTokens, SERVER_JOINERS};
 
@@ -47,9 +46,7 @@ pub struct RouteState {
     pub store: Store,
     /// Decrypts stored objects for `/history`.
     pub encryption: Encryption,
-    /// The cluster's private keys.
-    pub keys: Arc<ClusterKeys>,
-    /// This server's own certificates.
+    /// This server's own certificates, and the cluster's keys.
     pub certificates: Arc<ServerCertificates>,
     /// Its join tokens.
     pub tokens: JoinTokens,
@@ -148,7 +145,7 @@ async fn status(State(state): SharedState, Extension(user): Extension<UserInfo>)
 
 /// The CA certificate, without authentication. A joining node compares it with the hash in its token.
 async fn authority(State(state): SharedState) -> String {
-    state.keys.ca.certificate_pem().to_owned()
+    state.certificates.keys().join_authority().certificate_pem().to_owned()
 }
 
 async fn servers(State(state): SharedState, Extension(user): Extension<UserInfo>) -> JsonResult<Vec<String>> {
@@ -172,6 +169,7 @@ mod tests {
 
     use super::testing::{route_state, single_member_store};
     use super::*;
+    use crate::ClusterKeys;
 
     /// Otherwise any client could send endless bodies and block nodes that may join.
     #[tokio::test(flavor = "multi_thread")]

@@ -120,6 +120,13 @@ impl Authority {
         Ok(Self { certificate_pem: certificate.pem(), certificate_der: certificate.der().clone(), issuer: Issuer::new(params, key.pair) })
     }
 
+    /// A secret of 256 bits in hexadecimal, derived from this CA's key and `purpose` with HKDF-SHA256.
+    pub fn derive_secret(&self, purpose: &str) -> Result<String, Error> {
+        let (hkdf, mut secret) = (hkdf::Hkdf::<sha2::Sha256>::new(None, self.issuer.key().serialized_der()), [0; 32]);
+        hkdf.expand(purpose.as_bytes(), &mut secret).map_err(|error| Error::create(purpose, error))?;
+        Ok(crate::hex(&secret))
+    }
+
     /// Loads a CA from the output of [`Self::certificate_pem`] and [`Self::key_pem`].
     pub fn from_pem(certificate_pem: &str, key_pem: &str) -> Result<Self, Error> {
         let certificate_der = CertificateDer::from_pem_slice(certificate_pem.as_bytes())

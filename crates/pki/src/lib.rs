@@ -17,6 +17,7 @@ mod provider;
 mod request;
 mod requested;
 mod service_account;
+mod symmetric;
 mod tls;
 mod trust_anchors;
 mod unverified;
@@ -36,6 +37,7 @@ pub use requested::{AlternativeNames, KeyUsages, VerifiedRequest, new_request, w
 pub use service_account::{
     Claims, KubernetesClaims, LegacyClaims, Reference, ServiceAccountKey, TokenError, Verifier, public_key_from_pem,
 };
+pub use symmetric::SymmetricKey;
 pub use tls::{ClientAuth, RotatingIdentity, TlsPolicy, client_config, server_config};
 pub use unverified::unverified_client_config;
 pub use verify::{Allowed, Authorities, Revoked};
@@ -44,7 +46,11 @@ use sha2::{Digest, Sha256};
 
 /// SHA-256 of `bytes` as lower-case hexadecimal digits.
 pub fn sha256_hex(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(&Sha256::digest(bytes))
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Whether a JWT's header is short enough to parse. It is parsed before any signature check, into values whose depth serde_json does not

@@ -124,7 +124,7 @@ async fn join_existing(config: &ServerJoinConfig, disk: &dyn Disk, stop: &Cancel
         let authority = ClusterKeys::load(&pki)?.map(|keys| keys.ca.hash()).unwrap_or_default();
         config.token.check_same_cluster(&config.data_dir, &authority)?;
     }
-    let request = JoinServerRequest { name: config.name.clone(), peer_url: config.peer_url.clone(), member_id };
+    let request = JoinServerRequest::new(config.name.clone(), config.peer_url.clone(), member_id);
     let response: Option<JoinServerResponse> = join(&config.servers, &token, "/tricorn/v1/join/server", &request, stop).await?;
     let Some(response) = response else { return Ok(None) };
     let keys = ClusterKeys::from_join_response(&response)?;

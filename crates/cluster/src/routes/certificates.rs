@@ -1,15 +1,12 @@
 //! Certificate rotation on request. Any server forwards the request to any other, because an administrator may not reach them all.
 
-use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use http::{Request, StatusCode};
-use tricorn_client::{ClientIdentity, RemoteConfig, Servers, remote};
 use tricorn_meta::{Timestamp, UserInfo};
-use tricorn_pki::Profile;
 
 use super::members::peer_host;
 use super::{ADMINS, JsonResult, RouteState, SharedState, authorize};
@@ -17,8 +14,6 @@ use crate::error::ApiError;
 use crate::protocol::{BASE_PATH, RotateCertificatesResponse};
 
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(20);
-/// The lifetime of the client certificate for a forwarded request. It is used at once, but clocks may differ.
-const FORWARD_CERTIFICATE_LIFETIME: Duration = Duration::from_hours(1);
 const ACTION: &str = "rotate certificates";
 
 /// Rotates this server's certificates.
@@ -57,14 +52,7 @@ impl RouteState {
 
     /// Asks the server at `url` to rotate its own certificates, authenticating as an administrator.
     async fn forward_rotation(&self, url: &str) -> anyhow::Result<RotateCertificatesResponse> {
-        let identity = self.keys.ca.issue(&Profile::client("system:admin", &[ADMINS], FORWARD_CERTIFICATE_LIFETIME), SystemTime::now())?;
-        let client = remote(&RemoteConfig {
-            servers: Servers::new(&[url.parse()?])?,
-            ca_pem: self.keys.ca.certificate_pem().to_owned(),
-            identity: Some(Arc::new(ClientIdentity::new(&identity.certificate_pem, &identity.key_pem)?)),
-            bearer_token: None,
-            default_namespace: "default".into(),
-        })?;
+        let client = self.certificates.admin_client(url)?;
         let request = Request::post(format!("{BASE_PATH}/certificates")).body(Vec::new())?;
         match tokio::time::timeout(FORWARD_TIMEOUT, client.request::<RotateCertificatesResponse>(request)).await {
             Ok(Ok(rotated)) => Ok(rotated),
@@ -79,6 +67,7 @@ impl RouteState {
 #[cfg(test)]
 mod tests {
     use std::net::IpAddr;
+    use std::sync::Arc;
 
     use rustls::client::ResolvesClientCert;
     use tokio::net::TcpListener;

@@ -26,6 +26,10 @@ pub(super) async fn join_server(
 ) -> JsonResult<JoinServerResponse> {
     authorize(&user, &[SERVER_JOINERS], "join as a server")?;
     check_name(&request.name)?;
+    if let Some(feature) = state.newer_feature().filter(|_| !request.is_recent) {
+        let text = format!("server {} runs a release that does not know this cluster's {feature}: upgrade it first", request.name);
+        return Err(ApiError(StatusCode::CONFLICT, text));
+    }
     let members = state.store.members(true).await?;
     // A store cannot change its member id, so a member added for it would never start.
     if let Some(id) = request.member_id.filter(|id| members.iter().all(|entry| entry.id != *id)) {
@@ -53,7 +57,7 @@ pub(super) async fn join_server(
             tracing::info!(server = request.name, peer_url = request.peer_url, "added a server to the cluster");
         }
     }
-    let keys = &state.keys;
+    let keys = state.certificates.keys();
     let peers = members.iter().flat_map(|entry| entry.member.peer_urls.iter().cloned()).filter(|url| *url != request.peer_url).collect();
     Ok(Json(JoinServerResponse {
         ca_crt: keys.ca.certificate_pem().to_owned(),
@@ -61,6 +65,8 @@ pub(super) async fn join_server(
         etcd_ca_crt: keys.etcd_ca.certificate_pem().to_owned(),
         etcd_ca_key: keys.etcd_ca.key_pem(),
         service_account_key: keys.service_account.private_pem(),
+        secrets_key: keys.secrets_key.clone(),
+        backup_secret: Some(keys.backup_secret.clone()),
         peers,
         settings: state.settings.clone(),
     }))
@@ -93,10 +99,10 @@ pub(super) async fn join_agent(
     let key_hashes = [&request.node_key, &request.serving_key, &request.proxy_key].map(|key| public_key_hash(key));
     let key_hashes = key_hashes.into_iter().collect::<Result<Vec<_>, _>>().map_err(bad_request)?;
     check_claim(node_names::claim(&state.store, &request.name, &key_hashes, has_node_certificate, seconds_now()).await?, &request.name)?;
-    let now = SystemTime::now();
-    let certify = |profile: Profile, key: &str| state.keys.ca.certify(&profile, key, now).map_err(bad_request);
+    let (keys, now) = (state.certificates.keys(), SystemTime::now());
+    let certify = |profile: Profile, key: &str| keys.ca.certify(&profile, key, now).map_err(bad_request);
     let response = JoinAgentResponse {
-        ca_crt: state.keys.ca.certificate_pem().to_owned(),
+        ca_crt: keys.join_authority().certificate_pem().to_owned(),
         node_crt: certify(Profile::client(&node, &[NODES], CERTIFICATE_LIFETIME), &request.node_key)?,
         serving_crt: certify(
             Profile::server(&node, state.kubelet_sans(&request.name, &addresses), CERTIFICATE_LIFETIME),
@@ -150,6 +156,13 @@ fn check_claim(claim: Claim, name: &str) -> Result<(), ApiError> {
 }
 
 impl RouteState {
+    /// What this cluster uses that a server without [`JoinServerRequest::is_recent`] cannot handle.
+    fn newer_feature(&self) -> Option<&'static str> {
+        let keys = self.certificates.keys();
+        let features = [(keys.secrets_key.is_some(), "encryption of Secrets"), (self.settings.service_cidr.contains(':'), "IPv6 ranges")];
+        features.into_iter().find_map(|(is_used, feature)| is_used.then_some(feature))
+    }
+
     /// Refuses a name or address that leads to a server, because a certificate for it could impersonate the API server. An agent that
     /// connects from a server's own machine may use that server's name and address.
     async fn check_not_a_server_address(&self, wanted: &[&str], peer: IpAddr) -> Result<(), ApiError> {

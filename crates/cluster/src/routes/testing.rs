@@ -40,7 +40,6 @@ pub(super) fn route_state(store: &Store, keys: &Arc<ClusterKeys>, dir: &std::pat
         serving_names: names.all(),
         store: store.clone(),
         encryption: Encryption::default(),
-        keys: keys.clone(),
         certificates: Arc::new(ServerCertificates::issue(keys.clone(), dir, "https://10.0.0.11:6443".into(), names).unwrap()),
         tokens: JoinTokens::new(store.clone(), keys.ca.hash()),
         settings,

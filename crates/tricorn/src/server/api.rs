@@ -81,7 +81,6 @@ pub fn api_config(
         serving_names: server_names(config, settings)?.all(),
         store: store.clone(),
         encryption: config.api.encryption.encryption.clone(),
-        keys: keys.clone(),
         certificates: certificates.clone(),
         tokens,
         settings: settings.clone(),
