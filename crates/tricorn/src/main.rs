@@ -13,6 +13,7 @@ mod process;
 mod progress;
 mod server;
 mod store;
+mod units;
 mod version;
 mod yaml;
 

@@ -25,7 +25,7 @@ const MODULE_ORDER: &[(&str, &str)] = &[
         "cluster",
         "protocol error skew node_names server_file keys revocation tokens backup certificates rotation history vip manifests status join routes",
     ),
-    ("tricorn", "version process progress yaml logging admin store agent config_file etcd server commands cli"),
+    ("tricorn", "version units process progress yaml logging admin store agent config_file etcd server commands cli"),
 ];
 
 const MAX_FILES_PER_FOLDER: usize = 25;

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
-use jiff::SignedDuration;
+use anyhow::{Result, bail};
 use tricorn_store::{AutoCompaction, Timing};
 
-const EXPECTED_DURATION: &str = "expected a duration such as 5m or 1h30m";
+pub use crate::units::{duration as parse_duration, positive_duration as parse_positive_duration};
 
 /// The Raft timing for `--heartbeat-interval` and `--election-timeout`, both in milliseconds.
 pub fn timing(heartbeat_interval: Option<u64>, election_timeout: Option<u64>) -> Result<Timing> {
@@ -23,20 +22,6 @@ pub fn timing(heartbeat_interval: Option<u64>, election_timeout: Option<u64>) ->
     }
     // As in etcd, the request timeout is long enough to span an election.
     Ok(Timing { heartbeat, election, request: defaults.request.max(Duration::from_secs(5) + election.1 * 2), ..defaults })
-}
-
-/// Parses a duration in Go's syntax, such as 5s or 1h30m, and refuses zero.
-pub fn parse_positive_duration(text: &str) -> Result<Duration> {
-    parse_duration(text).ok().filter(|duration| !duration.is_zero()).context(EXPECTED_DURATION)
-}
-
-/// Parses a duration, or 0 with any unit or none. As in Go, its nanoseconds must fit in 64 bits, so adding it to a time cannot overflow.
-pub fn parse_duration(text: &str) -> Result<Duration> {
-    if text.trim_end_matches(char::is_alphabetic) == "0" {
-        return Ok(Duration::ZERO);
-    }
-    let nanoseconds = text.parse::<SignedDuration>().ok().and_then(|duration| i64::try_from(duration.as_nanos()).ok());
-    nanoseconds.and_then(|count| u64::try_from(count).ok()).map(Duration::from_nanos).context(EXPECTED_DURATION)
 }
 
 /// Interprets `--auto-compaction-mode` and `--auto-compaction-retention`. In periodic mode, a bare number means hours.
