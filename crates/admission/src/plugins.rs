@@ -35,6 +35,7 @@ pub use hard_anti_affinity::LimitPodHardAntiAffinityTopology;
 pub use limit_ranger::LimitRanger;
 pub use namespace_lifecycle::NamespaceLifecycle;
 pub use node_restriction::NodeRestriction;
+pub use node_restriction::is_reserved as is_reserved_node_label;
 pub use owner_references::OwnerReferencesPermissionEnforcement;
 pub use pod_node_selector::PodNodeSelector;
 pub use pod_resize::{NodeDeclaredFeatureValidator, PodResizeValidator};

@@ -18,6 +18,7 @@ pub mod routes;
 mod server_file;
 pub mod skew;
 pub mod status;
+pub mod text_file;
 mod tokens;
 pub mod vip;
 

@@ -32,4 +32,5 @@ pub use config::KubeletConfig;
 pub use error::{Error, Result};
 pub use kubelet::Kubelet;
 pub use network::{NetworkStatus, NodeNetwork};
+pub use node::info::labels as node_labels;
 pub use pod::resolv_conf::ResolvConf;

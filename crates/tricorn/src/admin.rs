@@ -2,9 +2,11 @@
 
 mod client;
 mod etcd;
+mod kubeconfig;
 mod store;
 mod user_certificate;
 
-pub use client::{AdminClient, KubeconfigArgs};
+pub use client::AdminClient;
 pub use etcd::status_error;
+pub use kubeconfig::{DATA_DIR_FLAG, KubeconfigArgs};
 pub use store::StoreTarget;

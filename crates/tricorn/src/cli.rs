@@ -6,8 +6,9 @@ use std::time::Duration;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
+use crate::process::signals;
 use crate::version::GIT_VERSION;
-use crate::{commands, config_file, etcd};
+use crate::{commands, config_file, etcd, logging};
 
 const EXIT_FAILURE: u8 = 1;
 const EXIT_USAGE: u8 = 2;
@@ -18,8 +19,8 @@ Examples:
   tricorn status                  show its state
   tricorn server --cluster-init   start the first server of a cluster on several machines
 
-Every flag is also a key in /etc/tricorn/config.yaml (TRICORN_CONFIG selects another file).
-Many flags have an environment variable, which --help shows.
+Flags are also keys in /etc/tricorn/config.yaml (TRICORN_CONFIG selects another file); `tricorn manual config` lists them.
+Many flags have an environment variable, which --help shows. A flag overrides its variable, and that overrides the file.
 TRICORN_LOG sets the log filter, such as info, debug or tricorn_store=debug.";
 
 /// A highly available Kubernetes in one binary
@@ -94,6 +95,9 @@ impl Action {
     }
 
     async fn run(self) -> anyhow::Result<ExitCode> {
+        if matches!(self, Self::Server(_) | Self::Agent(_) | Self::Etcd(_)) {
+            signals::survive_hangup()?;
+        }
         let outcome = match self {
             Self::Up(args) => Box::pin(args.run()).await,
             Self::Down(args) => args.run().await,
@@ -127,24 +131,25 @@ impl Action {
 
 /// Runs the command on the command line, and returns the exit code.
 pub fn main() -> ExitCode {
-    let command = match config_file::apply(Cli::command()) {
-        Ok(command) => command,
-        Err(error) => return failed(&error, EXIT_USAGE),
-    };
     let line = match etcd::command_line::normalize(std::env::args_os()) {
         Ok(line) => line,
         Err(error) => return failed(&error, EXIT_USAGE),
     };
-    let command = command.mut_subcommand("etcd", |command| command.mut_args(|flag| etcd::command_line::adapt_flag(flag, &line)));
-    let parsed = command.try_get_matches_from(line.arguments).and_then(|matches| Cli::from_arg_matches(&matches));
-    let cli = match parsed {
+    let command = Cli::command().mut_subcommand("etcd", |command| command.mut_args(|flag| etcd::command_line::adapt_flag(flag, &line)));
+    let parsed = config_file::parse(command, line.arguments).and_then(|settings| {
+        settings.problems.iter().for_each(|problem| eprintln!("tricorn: warning: {problem}"));
+        logging::warn_at_start(settings.unused);
+        Ok(Cli::from_arg_matches(&settings.matches)?)
+    });
+    let cli = match parsed.map_err(anyhow::Error::downcast::<clap::Error>) {
         Ok(cli) => cli,
-        Err(error) => {
+        Err(Ok(error)) => {
             let is_help = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
             // A closed pipe is not worth reporting.
             let _ = error.print();
             return if is_help { ExitCode::SUCCESS } else { ExitCode::from(EXIT_USAGE) };
         }
+        Err(Err(error)) => return failed(&error, EXIT_USAGE),
     };
     cli.action.disable_huge_pages();
     if matches!(cli.action, Action::Server(_)) {

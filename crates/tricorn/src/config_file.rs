@@ -1,131 +1,196 @@
-//! `/etc/tricorn/config.yaml`: a key for every flag. Flags and environment variables take precedence over it.
+//! `/etc/tricorn/config.yaml`, whose keys are the names of flags. Flags take precedence over environment variables, and those over the file.
+//!
+//! Each key that the command takes is inserted into its command line, so clap checks it like a flag.
 
-use std::collections::BTreeMap;
-use std::path::Path;
+mod document;
+mod invocation;
+mod keys;
+mod unused;
+mod values;
+mod variables;
 
-use anyhow::{Context, Result, bail};
-use clap::Command;
-use clap::builder::ArgPredicate;
-use serde_json::Value;
+use std::ffi::OsString;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 
-use crate::yaml;
+use anyhow::{Result, anyhow, bail};
+use clap::builder::Resettable;
+use clap::error::{ContextKind, ContextValue};
+use clap::{ArgMatches, Command};
+
+use document::{Document, Entry};
+use invocation::Invocation;
+use keys::Keys;
+pub use keys::worker_keys;
 
 /// `TRICORN_CONFIG` overrides it.
-const DEFAULT_PATH: &str = "/etc/tricorn/config.yaml";
-/// In a command that also has `--kubeconfig`, these flags select a different cluster, so they are taken only from the command line.
-const ENDPOINT_FLAGS: [&str; 6] = ["endpoints", "cacert", "cert", "key", "user", "password_file"];
+pub const DEFAULT_PATH: &str = "/etc/tricorn/config.yaml";
+/// These are needed to repair a host, so they report what is wrong with the file and use the rest of it.
+const TOLERANT_COMMANDS: [&str; 3] = ["version", "doctor", "uninstall"];
+/// The output of these is the same on every host.
+const UNCONFIGURED_COMMANDS: [&str; 2] = ["manual", "completion"];
 
-/// Makes the file's values the defaults of the flags with the same names, in `command` and all its subcommands.
-pub fn apply(command: Command) -> Result<Command> {
-    let from_variable = std::env::var_os("TRICORN_CONFIG");
-    let path = from_variable.as_ref().map_or(Path::new(DEFAULT_PATH), Path::new);
-    let text = match std::fs::read_to_string(path) {
-        Ok(text) => text,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound && from_variable.is_none() => return Ok(command),
-        Err(error) => return Err(error).with_context(|| format!("read the configuration {}", path.display())),
-    };
-    apply_text(command, &text).with_context(|| format!("use the configuration {}", path.display()))
+/// The settings of a command, from all three sources.
+pub struct Settings {
+    pub matches: ArgMatches,
+    /// What is wrong with the file, if the command runs anyway.
+    pub problems: Vec<String>,
+    /// The settings of a server or agent that have no effect.
+    pub unused: Vec<String>,
 }
 
-fn apply_text(command: Command, text: &str) -> Result<Command> {
-    let mut values = BTreeMap::new();
-    for (key, value) in yaml::mapping(text)? {
-        values.insert(key.clone(), flag_values(&value).with_context(|| format!("key {key}"))?);
-    }
-    let known = flags(&command);
-    if let Some(unknown) = values.keys().find(|key| !known.contains(key)) {
-        bail!("key {unknown}: no subcommand has a flag --{unknown}");
-    }
-    Ok(with_defaults(command, &values))
+/// Parses `arguments` together with the environment and the file. A mistake on the command line, or a request for help, is a
+/// [`clap::Error`].
+pub fn parse(command: Command, arguments: Vec<OsString>) -> Result<Settings> {
+    let named = std::env::var_os("TRICORN_CONFIG").filter(|path| !path.is_empty());
+    let file = File { is_optional: named.is_none(), path: named.map_or_else(|| DEFAULT_PATH.into(), PathBuf::from) };
+    parse_with(&file, command, arguments)
 }
 
-/// A key's value as flag values.
-fn flag_values(value: &Value) -> Result<Vec<String>> {
-    Ok(match value {
-        Value::Bool(value) => vec![value.to_string()],
-        Value::Number(value) => vec![value.to_string()],
-        Value::String(value) => vec![value.clone()],
-        Value::Array(values) => values.iter().map(flag_values).collect::<Result<Vec<_>>>()?.concat(),
-        _ => bail!("expected a string, a number, true or false, or a list of them"),
-    })
+struct File {
+    path: PathBuf,
+    is_optional: bool,
 }
 
-fn flags(command: &Command) -> Vec<String> {
-    let own = command.get_arguments().filter_map(|flag| flag.get_long().map(str::to_owned));
-    own.chain(command.get_subcommands().flat_map(flags)).collect()
-}
-
-fn with_defaults(command: Command, values: &BTreeMap<String, Vec<String>>) -> Command {
-    let takes_kubeconfig = command.get_arguments().any(|flag| flag.get_id() == "kubeconfig");
-    let command = command.mut_args(|flag| match flag.get_long().and_then(|name| values.get(name)) {
-        Some(found) if flag.get_id() == "token" => {
-            flag.default_values(found.clone()).hide_default_value(true).default_value_if("token_file", ArgPredicate::IsPresent, None)
+fn parse_with(file: &File, command: Command, arguments: Vec<OsString>) -> Result<Settings> {
+    let typed = command.clone().ignore_errors(true).try_get_matches_from(&arguments)?;
+    let invocation = Invocation::new(&command, &typed, &arguments);
+    let is_tolerant = TOLERANT_COMMANDS.contains(&invocation.name());
+    let mut problems = Vec::new();
+    let mut document = Document::default();
+    if !invocation.levels.is_empty() && !UNCONFIGURED_COMMANDS.contains(&invocation.name()) {
+        match tricorn_cluster::text_file::read(&file.path) {
+            Ok(text) => document = Document::parse(&text),
+            Err(error) if file.is_optional && error.kind() == ErrorKind::NotFound => {}
+            Err(error) => {
+                problems.push(format!("failed to read the configuration {}: {error}", file.path.display()));
+                // Only root can read a file that holds a token, but any user may run a client.
+                let is_client = invocation.role().is_none() && invocation.name() != "etcd";
+                if !(is_tolerant || (is_client && file.is_optional && error.kind() == ErrorKind::PermissionDenied)) {
+                    bail!(problems.concat());
+                }
+            }
         }
-        // Endpoints that the file sets for `bench` must not redirect `member remove` to another cluster.
-        Some(_) if takes_kubeconfig && ENDPOINT_FLAGS.contains(&flag.get_id().as_str()) => flag,
-        // The file's `ttl` is that of join tokens.
-        Some(_) if flag.get_id() == "user_ttl" => flag,
-        // A flag that the file sets is no longer required.
-        Some(found) => flag.default_values(found.clone()).required(false),
-        None => flag,
+    }
+    let Document { entries, problems: mut mistakes } = document;
+    let keys = Keys::new(&command, &entries);
+    mistakes.extend(entries.iter().filter_map(|entry| Some((entry.line, keys.refusal(&entry.key, invocation.name())?))));
+    let Selection { mut inserted, mut unused } = select(&invocation, &keys, &entries, &worker_keys(&command), &mut mistakes);
+    mistakes.sort();
+    problems.extend(mistakes.iter().map(|(line, text)| at(&file.path, *line, text)));
+    if !mistakes.is_empty() && !is_tolerant {
+        bail!(problems.join("\n"));
+    }
+
+    let (joins, has_token_file) = (inserted.iter().any(|one| one.entry.key == "join"), invocation.is_typed("token-file"));
+    let command = variables::adapt(command, &|flag| match flag.get_long() {
+        // The server joins. Preferring the flag would create a second cluster.
+        Some("cluster-init") if joins => flag.conflicts_with(Resettable::Reset),
+        Some("token") if has_token_file => flag.env(Resettable::Reset),
+        _ => flag,
     });
-    command.mut_subcommands(|sub| with_defaults(sub, values))
+    let matches = loop {
+        let mut line = arguments.clone();
+        // From the back, so that the positions stay valid.
+        for one in inserted.iter().rev() {
+            line.splice(one.position..one.position, one.arguments.iter().map(OsString::from));
+        }
+        let error = match command.clone().try_get_matches_from(line) {
+            Ok(matches) => break matches,
+            Err(error) => error,
+        };
+        let Some(index) = inserted.iter().position(|one| is_about(&error, &one.entry.key)) else { return Err(error.into()) };
+        let problem = at(&file.path, inserted.remove(index).entry.line, &summary(&error));
+        if !is_tolerant {
+            return Err(anyhow!(problem));
+        }
+        problems.push(problem);
+    };
+    if invocation.name() == "server"
+        && let Some((_, server)) = matches.subcommand()
+    {
+        let line_of = |key| inserted.iter().find(|one| one.entry.key == key).map(|one| one.entry.line);
+        unused.extend(unused::cluster_settings(server).into_iter().map(|(key, text)| (line_of(key), text)));
+    }
+    let unused = unused.into_iter().map(|(line, text)| line.map_or_else(|| format!("--{text}"), |line| at(&file.path, line, &text)));
+    Ok(Settings { matches, problems, unused: unused.collect() })
+}
+
+fn at(path: &Path, line: usize, text: &str) -> String {
+    format!("{}, line {line}: {text}", path.display())
+}
+
+/// Whether `error` refuses the flag `--key`.
+fn is_about(error: &clap::Error, key: &str) -> bool {
+    use clap::error::ErrorKind::{ArgumentConflict, InvalidValue, ValueValidation};
+    let is_key = |flag: &String| flag.trim_start_matches('-').split([' ', '=', '[']).next() == Some(key);
+    matches!(error.kind(), InvalidValue | ValueValidation | ArgumentConflict)
+        && matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::String(flag)) if is_key(flag))
+}
+
+/// clap's message on one line, without the usage.
+fn summary(error: &clap::Error) -> String {
+    let text = error.render().to_string();
+    let lines = text.trim_start_matches("error: ").lines().take_while(|line| !line.is_empty());
+    lines.map(str::trim).collect::<Vec<_>>().join(" ")
+}
+
+/// A key as arguments.
+struct Inserted<'a> {
+    entry: &'a Entry,
+    position: usize,
+    arguments: Vec<String>,
+}
+
+struct Selection<'a> {
+    /// Ordered by position.
+    inserted: Vec<Inserted<'a>>,
+    /// Each with its line.
+    unused: Vec<(Option<usize>, String)>,
+}
+
+/// Decides which keys go into the command line. A value of the wrong shape is added to `mistakes`.
+fn select<'a>(
+    invocation: &Invocation<'_>,
+    keys: &Keys,
+    entries: &'a [Entry],
+    worker_keys: &[&str],
+    mistakes: &mut Vec<(usize, String)>,
+) -> Selection<'a> {
+    let find = |key: &str| entries.iter().find(|entry| entry.key == key && entry.is_set());
+    let role = invocation.role();
+    let has_worker = invocation.switch("worker").or_else(|| find("worker").and_then(Entry::boolean)).unwrap_or(false);
+    let (mut inserted, mut unused) = (Vec::new(), Vec::new());
+    for entry in entries.iter().filter(|entry| entry.is_set()) {
+        let key = entry.key.as_str();
+        let flags: Vec<_> =
+            invocation.flags().filter(|(level, flag)| keys.key_of(invocation.name(), &level.command, flag) == Some(key)).collect();
+        let reason = match role {
+            Some(role) if flags.is_empty() => unused::foreign_key(key, role, keys),
+            Some("server") if !has_worker && worker_keys.contains(&key) => {
+                Some(format!("{key} has no effect on a server without `worker: true`"))
+            }
+            Some(_) if key == "token-file" && find("token").is_some() => Some(format!("{key} has no effect, because token is set")),
+            _ => None,
+        };
+        if let Some(reason) = reason {
+            unused.push((Some(entry.line), reason));
+            continue;
+        }
+        for (level, flag) in flags {
+            let is_given = level.is_typed(flag) || variables::value(flag).is_some() || invocation.turned_off.contains(&entry.key);
+            if is_given || level.is_displaced(flag) {
+                continue;
+            }
+            match values::arguments(entry, flag) {
+                Ok(arguments) => inserted.push(Inserted { entry, position: level.position, arguments }),
+                Err(error) => mistakes.push((entry.line, format!("{key}: {error}"))),
+            }
+        }
+    }
+    inserted.sort_by_key(|one| one.position);
+    Selection { inserted, unused }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use clap::{Arg, ArgAction};
-
-    fn command() -> Command {
-        let server = Command::new("server")
-            .arg(Arg::new("name").long("name").env("TRICORN_TEST_NAME_UNSET"))
-            .arg(Arg::new("tls-san").long("tls-san").action(ArgAction::Append))
-            .arg(Arg::new("cluster-init").long("cluster-init").action(ArgAction::SetTrue));
-        Command::new("tricorn").subcommand(server)
-    }
-
-    #[test]
-    fn flags_override_the_file() {
-        let text = "name: s1\ncluster-init: true\ntls-san: [a, b]\n";
-        let matches = apply_text(command(), text).unwrap().get_matches_from(["tricorn", "server", "--name", "s2"]);
-        let server = matches.subcommand().unwrap().1;
-        assert_eq!(server.get_one::<String>("name").unwrap(), "s2");
-        assert!(server.get_flag("cluster-init"));
-        assert_eq!(server.get_many::<String>("tls-san").unwrap().collect::<Vec<_>>(), ["a", "b"]);
-    }
-
-    #[test]
-    fn a_token_in_the_file_is_hidden_from_help_and_yields_to_token_file() {
-        let agent = Command::new("agent").args([Arg::new("token").long("token"), Arg::new("token_file").long("token-file")]);
-        let mut agent = apply_text(agent, "token: swordfish").unwrap();
-        assert!(!agent.render_long_help().to_string().contains("swordfish"));
-        let token = |line: &[&str]| agent.clone().get_matches_from(line).get_one::<String>("token").cloned();
-        assert_eq!((token(&["agent"]).as_deref(), token(&["agent", "--token-file", "a"])), (Some("swordfish"), None));
-    }
-
-    #[test]
-    fn endpoints_in_the_file_do_not_override_a_kubeconfig() {
-        let load = Command::new("load").arg(Arg::new("endpoints").long("endpoints"));
-        let member = load.clone().arg(Arg::new("kubeconfig").long("kubeconfig"));
-        let is_set = |command| apply_text(command, "endpoints: a").unwrap().get_matches_from(["tricorn"]).contains_id("endpoints");
-        assert_eq!((is_set(load), is_set(member)), (true, false));
-    }
-
-    #[test]
-    fn unknown_keys_and_invalid_values_are_refused() {
-        assert!(format!("{:#}", apply_text(command(), "nam: s1").unwrap_err()).contains("no subcommand has a flag --nam"));
-        assert!(format!("{:#}", apply_text(command(), "- a").unwrap_err()).contains("not a YAML mapping"));
-        assert!(format!("{:#}", apply_text(command(), "name: {a: b}").unwrap_err()).contains("key name"));
-        apply_text(command(), "").unwrap();
-    }
-
-    #[test]
-    fn the_log_format_is_a_key_for_every_command_that_logs() {
-        use clap::CommandFactory;
-        for name in ["server", "agent", "etcd", "up"] {
-            let matches = apply_text(crate::cli::Cli::command(), "log-format: json").unwrap().get_matches_from(["tricorn", name]);
-            assert_eq!(matches.subcommand().unwrap().1.get_one("log_format"), Some(&crate::logging::LogFormat::Json), "{name}");
-        }
-    }
-}
+mod tests;

@@ -5,7 +5,7 @@ mod outputs;
 mod rate_limit;
 
 use std::io::{self, IsTerminal};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Result, anyhow};
 use clap::ValueEnum;
@@ -22,6 +22,9 @@ const FILTER_VARIABLE: &str = "TRICORN_LOG";
 const FORMAT_VARIABLE: &str = "TRICORN_LOG_FORMAT";
 /// Libraries whose info lines are of no use to an operator. openraft also warns about every attempt to reach a member that is down.
 const LIBRARY_FILTER: &str = "openraft=error,h2=warn,hyper=warn,tower=warn,rustls=warn,kube=error,rocksdb=warn";
+
+/// Warnings from before the log's format was known.
+static EARLY_WARNINGS: OnceLock<Vec<String>> = OnceLock::new();
 
 // The logging flags of all commands but `tricorn etcd`, which has etcd's. Not a doc comment, which clap would show as the command's help.
 #[derive(clap::Args)]
@@ -65,6 +68,11 @@ pub struct LogConfig<'a> {
     pub rotation: Option<Rotation>,
 }
 
+/// Has [`start`] log `warnings`. Only the first call counts.
+pub fn warn_at_start(warnings: Vec<String>) {
+    EARLY_WARNINGS.get_or_init(|| warnings);
+}
+
 /// Installs the global subscriber.
 pub fn start(config: &LogConfig<'_>) -> Result<()> {
     let filter = EnvFilter::try_from_env(FILTER_VARIABLE).unwrap_or_else(|_| EnvFilter::new(filter(config.level)));
@@ -76,7 +84,15 @@ pub fn start(config: &LogConfig<'_>) -> Result<()> {
     };
     let use_color = is_stderr && io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer).with_ansi(use_color);
-    subscriber.event_format(Formatter::new(config.format)).try_init().map_err(|error| anyhow!("failed to start logging: {error}"))
+    // A failed write would be reported with `eprintln!`, which panics if standard error is what failed, as it does once a terminal closes.
+    let subscriber = subscriber.log_internal_errors(!is_stderr).event_format(Formatter::new(config.format));
+    subscriber.try_init().map_err(|error| anyhow!("failed to start logging: {error}"))?;
+    let warnings = EARLY_WARNINGS.get().map_or(&[][..], Vec::as_slice);
+    // Many warnings share lines, or the rate limit would drop some.
+    for line in warnings.chunks(warnings.len().div_ceil(format::WARNING_BURST as usize).max(1)) {
+        tracing::warn!("{}", line.join("; "));
+    }
+    Ok(())
 }
 
 fn filter(level: Option<&str>) -> String {

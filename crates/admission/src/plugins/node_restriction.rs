@@ -251,7 +251,7 @@ fn changed_labels<'a>(old: &'a Value, new: &'a Value) -> BTreeSet<&'a str> {
 }
 
 /// Whether a node is forbidden to change this label on itself.
-fn is_reserved(label: &str) -> bool {
+pub fn is_reserved(label: &str) -> bool {
     let Some((domain, _)) = label.split_once('/') else { return false };
     let of = |suffix: &str| domain == suffix || domain.strip_suffix(suffix).is_some_and(|d| d.ends_with('.'));
     if of("node-restriction.kubernetes.io") {

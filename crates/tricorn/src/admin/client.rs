@@ -1,49 +1,15 @@
 //! A client for the routes under `/tricorn/v1/`, which authenticates with the administrator's kubeconfig.
 
-use std::path::{Path, PathBuf};
-
 use anyhow::{Context, Result, bail};
 use http::{Method, Request};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tricorn_cluster::protocol::BASE_PATH;
 
-/// The paths that are tried when no kubeconfig is given.
-const DEFAULT_KUBECONFIGS: [&str; 2] = ["tricorn-data/kubeconfig", "/var/lib/tricorn/kubeconfig"];
-
-/// The flag that selects a cluster.
-#[derive(clap::Args)]
-pub struct KubeconfigArgs {
-    /// The administrator's kubeconfig [default: ./tricorn-data/kubeconfig, then /var/lib/tricorn/kubeconfig]
-    #[arg(long, env = "KUBECONFIG", global = true)]
-    kubeconfig: Option<PathBuf>,
-}
-
 /// An API client with the administrator's credentials.
 pub struct AdminClient {
     /// For requests to the Kubernetes API.
     pub client: kube::Client,
-}
-
-impl KubeconfigArgs {
-    /// The kubeconfig's path.
-    pub fn path(&self) -> Result<PathBuf> {
-        if let Some(path) = &self.kubeconfig {
-            return Ok(path.clone());
-        }
-        match DEFAULT_KUBECONFIGS.iter().map(Path::new).find(|path| path.is_file()) {
-            Some(path) => Ok(path.to_owned()),
-            None => bail!("no kubeconfig found: set --kubeconfig or KUBECONFIG, or start a cluster with `tricorn up`"),
-        }
-    }
-
-    /// Creates a client from the kubeconfig.
-    pub async fn admin(&self) -> Result<AdminClient> {
-        let path = self.path()?;
-        let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-        let client = tricorn_client::from_kubeconfig(&text).await.with_context(|| format!("use {}", path.display()))?;
-        Ok(AdminClient { client })
-    }
 }
 
 impl AdminClient {
@@ -63,7 +29,7 @@ impl AdminClient {
     }
 
     /// Streams a response of any size.
-    pub(super) async fn stream(&self, path: &str) -> Result<impl futures::AsyncBufRead> {
+    pub async fn stream(&self, path: &str) -> Result<impl futures::AsyncBufRead> {
         let request = Request::get(format!("{BASE_PATH}{path}")).body(Vec::new())?;
         self.client.request_stream(request).await.with_context(|| format!("GET {BASE_PATH}{path}"))
     }

@@ -96,7 +96,7 @@ impl Endpoints {
         match (&self.user, &self.password_file) {
             (None, None) => Ok(None),
             (Some(name), Some(file)) => {
-                let text = std::fs::read_to_string(file).with_context(|| format!("--password-file {}", file.display()))?;
+                let text = tricorn_cluster::text_file::read(file).with_context(|| format!("--password-file {}", file.display()))?;
                 Ok(Some(AuthenticateRequest { name: name.clone(), password: text.trim_end_matches(['\r', '\n']).to_owned() }))
             }
             _ => bail!("--user and --password-file must be given together"),

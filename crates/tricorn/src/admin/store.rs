@@ -23,14 +23,17 @@ pub struct StoreTarget {
 }
 
 impl StoreTarget {
+    /// The kubeconfig's flag, unless `--endpoints` is given.
+    pub fn cluster(&self) -> Option<&KubeconfigArgs> {
+        (!self.endpoints.is_set()).then_some(&self.cluster)
+    }
+
     /// Connects through the etcd API if `--endpoints` is given, and otherwise through the Kubernetes API.
     pub async fn admin(&self) -> Result<Box<dyn StoreAdmin>> {
-        if self.endpoints.is_set() {
-            return Ok(Box::new(self.endpoints.admin().await?));
-        }
+        let Some(cluster) = self.cluster() else { return Ok(Box::new(self.endpoints.admin().await?)) };
         self.endpoints.check_unused()?;
-        self.cluster.path().map_err(|error| anyhow!("{error}; for `tricorn etcd`, use --endpoints"))?;
-        Ok(Box::new(self.cluster.admin().await?))
+        cluster.path().map_err(|error| anyhow!("{error}; for `tricorn etcd`, use --endpoints"))?;
+        Ok(Box::new(cluster.admin().await?))
     }
 }
 

@@ -18,7 +18,7 @@ use tracing_subscriber::registry::LookupSpan;
 use super::rate_limit::{Decision, RateLimiter};
 
 /// The number of different warnings or errors that one call site may print at once.
-const WARNING_BURST: u32 = 20;
+pub const WARNING_BURST: u32 = 20;
 /// The same for info lines. A node that starts all its pods logs a line for each from one call site.
 const INFO_BURST: u32 = 200;
 

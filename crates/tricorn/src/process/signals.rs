@@ -24,6 +24,19 @@ pub fn shutdown() -> Result<CancellationToken> {
     Ok(token)
 }
 
+/// Keeps SIGHUP, which logrotate or a closed terminal sends, from ending the process. A handler is used because children, such as
+/// containerd, would inherit an ignored signal.
+pub fn survive_hangup() -> Result<()> {
+    let mut hangup = signal(SignalKind::hangup()).context("listen for SIGHUP")?;
+    // Detached: this task must live until the process exits.
+    tokio::spawn(async move {
+        while hangup.recv().await.is_some() {
+            tracing::info!("ignored SIGHUP; restart to apply a changed configuration");
+        }
+    });
+    Ok(())
+}
+
 /// Exits without running destructors. `exit` would run RocksDB's, which wait for its threads, and those may be stuck on the disk.
 pub fn exit_immediately(code: i32) -> ! {
     // SAFETY: `_exit` takes only an integer and does not return.

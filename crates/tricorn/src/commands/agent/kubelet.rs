@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use k8s_openapi::api::core::v1::Taint;
+use tricorn_admission::plugins::is_reserved_node_label;
 use tricorn_kubelet::KubeletConfig;
 use tricorn_kubelet::cgroup::Driver;
 use tricorn_kubelet::eviction::{EvictionConfig, EvictionFlags};
 use tricorn_kubelet::images::gc::ImageGcConfig;
 use tricorn_kubelet::images::registries::Registries;
 use tricorn_kubelet::resources::{Reserved, ResourceConfig};
-use tricorn_meta::Quantity;
-use tricorn_meta::time::parse_duration;
+
+use crate::units;
 
 /// All of the kubelet's flags.
 #[derive(clap::Args)]
@@ -33,10 +34,10 @@ pub struct Flags {
 #[command(next_help_heading = "Node and pods")]
 struct NodeFlags {
     /// Label to set when the node registers, as KEY=VALUE (repeatable)
-    #[arg(long, env = "TRICORN_NODE_LABEL", value_delimiter = ',')]
+    #[arg(long, env = "TRICORN_NODE_LABEL", value_name = "LABEL", value_delimiter = ',')]
     node_label: Vec<String>,
     /// Taint to set when the node registers, as KEY[=VALUE]:EFFECT (repeatable)
-    #[arg(long, env = "TRICORN_NODE_TAINT", value_delimiter = ',')]
+    #[arg(long, env = "TRICORN_NODE_TAINT", value_name = "TAINT", value_delimiter = ',')]
     node_taint: Vec<String>,
     /// Directory of static pod manifests [default: manifests in the data directory]
     #[arg(long, env = "TRICORN_POD_MANIFEST_PATH", value_name = "DIR")]
@@ -61,16 +62,16 @@ struct NodeFlags {
     #[arg(long, env = "TRICORN_POD_LOGS_DIR", value_name = "DIR", default_value = "/var/log/pods")]
     pod_logs_dir: PathBuf,
     /// Size at which a container's log is rotated
-    #[arg(long, env = "TRICORN_CONTAINER_LOG_MAX_SIZE", value_name = "SIZE", default_value = "10Mi", value_parser = parse_log_size)]
+    #[arg(long, env = "TRICORN_CONTAINER_LOG_MAX_SIZE", value_name = "SIZE", default_value = "10Mi", value_parser = units::bytes::<u64>(1024..))]
     container_log_max_size: u64,
     /// Number of log files that are kept for a container
     #[arg(long, env = "TRICORN_CONTAINER_LOG_MAX_FILES", value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(2..))]
     container_log_max_files: u16,
     /// How long a shutdown of the host waits for pods to stop; 0 turns this off
-    #[arg(long, env = "TRICORN_SHUTDOWN_GRACE_PERIOD", value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
+    #[arg(long, env = "TRICORN_SHUTDOWN_GRACE_PERIOD", value_name = "TIME", default_value = "30s", value_parser = units::duration)]
     shutdown_grace_period: Duration,
     /// The last part of that time, which is kept for critical pods [default: a third of it]
-    #[arg(long, env = "TRICORN_SHUTDOWN_GRACE_PERIOD_CRITICAL_PODS", value_name = "TIME", value_parser = parse_duration)]
+    #[arg(long, env = "TRICORN_SHUTDOWN_GRACE_PERIOD_CRITICAL_PODS", value_name = "TIME", value_parser = units::duration)]
     shutdown_grace_period_critical_pods: Option<Duration>,
 }
 
@@ -78,10 +79,10 @@ struct NodeFlags {
 #[command(next_help_heading = "Container runtime and images")]
 struct RuntimeFlags {
     /// Path of containerd [default: found on PATH]
-    #[arg(long, env = "TRICORN_CONTAINERD")]
+    #[arg(long, env = "TRICORN_CONTAINERD", value_name = "FILE")]
     containerd: Option<PathBuf>,
     /// Path of runc [default: found on PATH]
-    #[arg(long, env = "TRICORN_RUNC")]
+    #[arg(long, env = "TRICORN_RUNC", value_name = "FILE")]
     runc: Option<PathBuf>,
     /// Socket of a running CRI runtime to use instead of the agent's own containerd, such as unix:///run/crio/crio.sock
     #[arg(long, env = "TRICORN_CONTAINER_RUNTIME_ENDPOINT", value_name = "SOCKET", value_parser = parse_socket, conflicts_with_all = ["containerd", "runc"])]
@@ -101,10 +102,10 @@ struct RuntimeFlags {
     #[arg(default_value_t = ImageGcConfig::default().low_threshold_percent)]
     image_gc_low_threshold: u8,
     /// Age below which an image is not removed
-    #[arg(long, env = "TRICORN_IMAGE_MINIMUM_GC_AGE", value_name = "TIME", default_value = "2m", value_parser = parse_duration)]
+    #[arg(long, env = "TRICORN_IMAGE_MINIMUM_GC_AGE", value_name = "TIME", default_value = "2m", value_parser = units::duration)]
     image_minimum_gc_age: Duration,
     /// Remove images that have been unused for this long, whatever the disk usage
-    #[arg(long, env = "TRICORN_IMAGE_MAXIMUM_GC_AGE", value_name = "TIME", value_parser = parse_duration)]
+    #[arg(long, env = "TRICORN_IMAGE_MAXIMUM_GC_AGE", value_name = "TIME", value_parser = units::duration)]
     image_maximum_gc_age: Option<Duration>,
 }
 
@@ -112,7 +113,7 @@ struct RuntimeFlags {
 #[command(next_help_heading = "Resources")]
 struct ResourceFlags {
     /// Maximum number of pods on the node
-    #[arg(long, env = "TRICORN_MAX_PODS", default_value_t = 110)]
+    #[arg(long, env = "TRICORN_MAX_PODS", value_name = "N", default_value_t = 110)]
     max_pods: u32,
     /// What pods must leave for the operating system, such as cpu=500m,memory=1Gi,ephemeral-storage=5Gi,pid=1000
     #[arg(long, env = "TRICORN_SYSTEM_RESERVED", value_name = "LIST", value_delimiter = ',')]
@@ -127,7 +128,7 @@ struct ResourceFlags {
     #[arg(long, env = "TRICORN_CGROUP_DRIVER", value_name = "DRIVER")]
     cgroup_driver: Option<Driver>,
     /// Parent cgroup of this node's pods [default: /tricorn/NAME]
-    #[arg(long, env = "TRICORN_CGROUP_ROOT")]
+    #[arg(long, env = "TRICORN_CGROUP_ROOT", value_name = "CGROUP")]
     cgroup_root: Option<String>,
 }
 
@@ -148,10 +149,10 @@ struct PressureFlags {
     #[arg(long, env = "TRICORN_EVICTION_MINIMUM_RECLAIM", value_name = "LIST", value_delimiter = ',')]
     eviction_minimum_reclaim: Option<Vec<String>>,
     /// Longest termination grace period of a pod that a soft threshold evicts
-    #[arg(long, env = "TRICORN_EVICTION_MAX_POD_GRACE_PERIOD", value_name = "SECONDS")]
+    #[arg(long, env = "TRICORN_EVICTION_MAX_POD_GRACE_PERIOD", value_name = "TIME", value_parser = units::seconds::<u32>(..))]
     eviction_max_pod_grace_period: Option<u32>,
     /// How long a pressure condition stays after the pressure has ended [default: 5m]
-    #[arg(long, env = "TRICORN_EVICTION_PRESSURE_TRANSITION_PERIOD", value_name = "TIME", value_parser = parse_duration)]
+    #[arg(long, env = "TRICORN_EVICTION_PRESSURE_TRANSITION_PERIOD", value_name = "TIME", value_parser = units::duration)]
     eviction_pressure_transition_period: Option<Duration>,
 }
 
@@ -172,6 +173,7 @@ impl NodeFlags {
     fn apply(self, config: &mut KubeletConfig, data_dir: &Path) -> Result<()> {
         config.node_labels = self.node_label.iter().map(|label| parse_label(label)).collect::<Result<BTreeMap<_, _>>>()?;
         config.taints = self.node_taint.iter().map(|taint| parse_taint(taint)).collect::<Result<_>>()?;
+        check_labels_and_taints(config)?;
         config.static_pods_dir = absolute(&self.pod_manifest_path.unwrap_or_else(|| data_dir.join("manifests")))?;
         config.local_storage_dir = absolute(&self.local_storage_dir.unwrap_or_else(|| data_dir.join("storage")))?;
         config.kubelet_dir = absolute(&self.kubelet_dir)?;
@@ -271,11 +273,6 @@ fn absolute(path: &Path) -> Result<PathBuf> {
     std::path::absolute(path).with_context(|| format!("find {}", path.display()))
 }
 
-fn parse_log_size(text: &str) -> Result<u64, &'static str> {
-    let bytes = text.parse::<Quantity>().ok().and_then(|size| u64::try_from(size.value()).ok());
-    bytes.filter(|bytes| *bytes >= 1024).ok_or("expected a size of at least 1Ki, such as 10Mi")
-}
-
 fn parse_socket(text: &str) -> Result<PathBuf, &'static str> {
     let path = Path::new(text.strip_prefix("unix://").unwrap_or(text));
     if path.is_absolute() { Ok(path.into()) } else { Err("expected a Unix socket, such as unix:///run/crio/crio.sock") }
@@ -297,6 +294,27 @@ fn find_program(given: Option<PathBuf>, name: &str) -> Result<PathBuf> {
         .with_context(|| format!("{name} is not installed: on Debian or Ubuntu run `apt-get install {name}`, or pass its path as --{name}"))
 }
 
+/// Refuses what could never be set. The agent would otherwise retry forever, without a Node.
+fn check_labels_and_taints(config: &KubeletConfig) -> Result<()> {
+    let registered = tricorn_kubelet::node_labels(config);
+    for (key, value) in &config.node_labels {
+        ensure!(
+            !is_reserved_node_label(key),
+            "--node-label {key}: a node may not give itself this label: use a prefix outside kubernetes.io and k8s.io, or \
+             node.kubernetes.io/, or set it as an administrator with `kubectl label node {} {key}={value}`",
+            config.node_name
+        );
+        if let Some(own) = registered.get(key).filter(|own| *own != value) {
+            bail!("--node-label {key}={value}: the kubelet sets this label to {own}: remove it");
+        }
+    }
+    for (index, taint) in config.taints.iter().enumerate() {
+        let is_repeated = config.taints[..index].iter().any(|earlier| earlier.key == taint.key && earlier.effect == taint.effect);
+        ensure!(!is_repeated, "--node-taint: {}:{} is given twice: keep one of them", taint.key, taint.effect);
+    }
+    Ok(())
+}
+
 fn parse_label(text: &str) -> Result<(String, String)> {
     let (key, value) = text.split_once('=').with_context(|| format!("label {text:?}: expected KEY=VALUE"))?;
     let problems = [tricorn_meta::names::qualified_name(key), tricorn_meta::names::label_value(value)].concat();
@@ -312,7 +330,8 @@ fn parse_taint(text: &str) -> Result<Taint> {
         bail!("taint {text:?}: the effect must be NoSchedule, PreferNoSchedule or NoExecute");
     }
     let (key, value) = rest.split_once('=').map_or((rest, None), |(key, value)| (key, Some(value.to_owned())));
-    match tricorn_meta::names::qualified_name(key).first() {
+    let problems = [tricorn_meta::names::qualified_name(key), tricorn_meta::names::label_value(value.as_deref().unwrap_or_default())];
+    match problems.concat().first() {
         None => Ok(Taint { key: key.to_owned(), value, effect: effect.to_owned(), time_added: None }),
         Some(problem) => bail!("taint {text:?}: {problem}"),
     }
@@ -352,6 +371,10 @@ mod tests {
             "--container-log-max-size 10m",
             "--shutdown-grace-period-critical-pods 1m",
             "--cgroup-driver other",
+            "--node-taint a=1:NoSchedule,a=2:NoSchedule",
+            "--node-label node-role.kubernetes.io/builder=yes",
+            "--node-label node-restriction.kubernetes.io/a=b",
+            "--node-label kubernetes.io/hostname=other",
             "--run-dir /run/",
             "--runc /usr/sbin/runc",
         ] {
@@ -362,6 +385,7 @@ mod tests {
 
     #[test]
     fn labels_and_taints_are_parsed_and_validated() {
+        config("--node-label node.kubernetes.io/a=b,topology.kubernetes.io/zone=a,kubernetes.io/hostname=w1").unwrap();
         assert_eq!(parse_label("disk=fast").unwrap(), ("disk".into(), "fast".into()));
         let taint = parse_taint("gpu=yes:NoSchedule").unwrap();
         assert_eq!((taint.key.as_str(), taint.value.as_deref(), taint.effect.as_str()), ("gpu", Some("yes"), "NoSchedule"));
@@ -369,7 +393,7 @@ mod tests {
         for bad in ["disk", "a b=c"] {
             assert!(parse_label(bad).is_err(), "{bad}");
         }
-        for bad in ["gpu", "gpu:Never", ":NoExecute"] {
+        for bad in ["gpu", "gpu:Never", ":NoExecute", "gpu=a b:NoExecute"] {
             assert!(parse_taint(bad).is_err(), "{bad}");
         }
     }

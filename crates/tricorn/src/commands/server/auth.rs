@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Error, Result};
 use tricorn_apiserver::{ApiServerConfig, Authentication, AuthenticationOptions, AuthorizationOptions, Authorizers, OidcOptions};
-use tricorn_meta::time::parse_duration;
+
+use crate::units;
 
 #[derive(clap::Args)]
 #[command(next_help_heading = "Authentication and authorization options")]
@@ -51,7 +52,7 @@ pub struct AuthFlags {
     #[arg(long, env = "TRICORN_AUTHENTICATION_TOKEN_WEBHOOK_VERSION", value_name = "VERSION")]
     authentication_token_webhook_version: Option<String>,
     /// How long its answers are cached [default: 2m]
-    #[arg(long, env = "TRICORN_AUTHENTICATION_TOKEN_WEBHOOK_CACHE_TTL", value_name = "TIME", value_parser = parse_duration)]
+    #[arg(long, env = "TRICORN_AUTHENTICATION_TOKEN_WEBHOOK_CACHE_TTL", value_name = "TIME", value_parser = units::duration)]
     authentication_token_webhook_cache_ttl: Option<Duration>,
     /// AuthorizationConfiguration file: the authorizers, in order. Changes to webhooks take effect within seconds
     #[arg(long, env = "TRICORN_AUTHORIZATION_CONFIG", value_name = "FILE")]
@@ -66,10 +67,10 @@ pub struct AuthFlags {
     #[arg(long, env = "TRICORN_AUTHORIZATION_WEBHOOK_VERSION", value_name = "VERSION")]
     authorization_webhook_version: Option<String>,
     /// How long its answers that allow a request are cached [default: 5m]
-    #[arg(long, env = "TRICORN_AUTHORIZATION_WEBHOOK_CACHE_AUTHORIZED_TTL", value_name = "TIME", value_parser = parse_duration)]
+    #[arg(long, env = "TRICORN_AUTHORIZATION_WEBHOOK_CACHE_AUTHORIZED_TTL", value_name = "TIME", value_parser = units::duration)]
     authorization_webhook_cache_authorized_ttl: Option<Duration>,
     /// How long its other answers are cached [default: 30s]
-    #[arg(long, env = "TRICORN_AUTHORIZATION_WEBHOOK_CACHE_UNAUTHORIZED_TTL", value_name = "TIME", value_parser = parse_duration)]
+    #[arg(long, env = "TRICORN_AUTHORIZATION_WEBHOOK_CACHE_UNAUTHORIZED_TTL", value_name = "TIME", value_parser = units::duration)]
     authorization_webhook_cache_unauthorized_ttl: Option<Duration>,
 }
 

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use tricorn_apiserver::TokenOptions;
-use tricorn_meta::time::parse_duration;
+
+use crate::units;
 
 #[derive(clap::Args)]
 #[group(id = "tokens")]
@@ -20,7 +21,7 @@ pub struct Flags {
 }
 
 fn max_expiration(text: &str) -> Result<Duration, String> {
-    let duration = parse_duration(text)?;
+    let duration = units::duration(text).map_err(|error| error.to_string())?;
     if duration.is_zero() || (3600..=1 << 32).contains(&duration.as_secs()) {
         return Ok(duration);
     }
