@@ -53,5 +53,6 @@ pub use codec::decode::read_object;
 pub use discovery::version::KUBERNETES_VERSION;
 pub use filters::cors::AllowedOrigin;
 pub use handlers::RuntimeConfig;
+pub use metrics::MetricsSource;
 pub use server::{ApiServer, ApiServerConfig, FrontProxy, Listening, LocalService, TokenOptions};
 pub use tricorn_admission::PluginSelection;

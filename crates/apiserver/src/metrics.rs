@@ -7,13 +7,15 @@ pub(crate) use labels::RequestLabels;
 use crate::discovery::version::git_version;
 use crate::handlers::ResourceHandler;
 use crate::storage::Storage;
-use labels::{ResourceLabels, ResponseLabels};
+use labels::{ResourceLabels, ResponseLabels, TerminationLabels};
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
-use std::time::Duration;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, SystemTime};
 use tricorn_meta::Status;
 
 /// The bucket bounds of latencies, in seconds.
@@ -21,6 +23,8 @@ const DURATION_BUCKETS: [f64; 23] =
     [0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0, 45.0, 60.0];
 /// The bucket bounds of sizes, in bytes.
 const SIZE_BUCKETS: [f64; 7] = [1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
+/// The bucket bounds of the remaining lifetime of client certificates, in hours.
+const CERTIFICATE_BUCKET_HOURS: [f64; 14] = [0.0, 0.5, 1.0, 2.0, 6.0, 12.0, 24.0, 48.0, 96.0, 168.0, 720.0, 2160.0, 4320.0, 8640.0];
 
 /// Status codes that any client can provoke for every verb and resource. They are only counted: histograms for all those label sets would
 /// take tens of megabytes.
@@ -28,6 +32,13 @@ const REJECTION_CODES: [u16; 4] = [400, 401, 403, 429];
 
 /// Labels with a fixed set of values.
 type StaticLabels<const N: usize> = [(&'static str, &'static str); N];
+
+/// Other components in the API server's process, whose metrics it serves after its own.
+#[async_trait::async_trait]
+pub trait MetricsSource: Send + Sync {
+    /// Returns the metrics in Prometheus' text format. No name may be one that the API server exports.
+    async fn render(&self) -> Result<String, std::fmt::Error>;
+}
 
 /// The request and health check metrics.
 pub(crate) struct Metrics {
@@ -40,6 +51,10 @@ pub(crate) struct Metrics {
     deprecated: Family<[(&'static str, String); 5], Gauge>,
     health: Family<StaticLabels<2>, Gauge>,
     health_checks: Family<StaticLabels<3>, Counter>,
+    terminations: Family<TerminationLabels, Counter>,
+    client_certificates: Histogram,
+    /// Weak, because a source may hold the API server.
+    source: Mutex<Option<Weak<dyn MetricsSource>>>,
 }
 
 /// Increments a gauge, and decrements it on drop.
@@ -70,7 +85,25 @@ impl Metrics {
             deprecated: Family::default(),
             health: Family::default(),
             health_checks: Family::default(),
+            terminations: Family::default(),
+            client_certificates: Histogram::new(CERTIFICATE_BUCKET_HOURS.map(|hours| hours * 3600.0)),
+            source: Mutex::default(),
         }
+    }
+
+    pub(crate) fn set_source(&self, source: &Arc<dyn MetricsSource>) {
+        *self.source.lock() = Some(Arc::downgrade(source));
+    }
+
+    /// Appends the metrics of the [`MetricsSource`] to `text`.
+    pub(crate) async fn extended(&self, text: String) -> Result<String, Status> {
+        let Some(source) = self.source.lock().as_ref().and_then(Weak::upgrade) else { return Ok(text) };
+        Ok(text + &source.render().await.map_err(Status::internal)?)
+    }
+
+    /// Records a request with a client certificate that expires at `until`.
+    pub(crate) fn client_certificate(&self, until: SystemTime) {
+        self.client_certificates.observe(until.duration_since(SystemTime::now()).unwrap_or_default().as_secs_f64());
     }
 
     /// Counts a request as in flight until the guard is dropped.
@@ -80,6 +113,9 @@ impl Metrics {
 
     /// Records a completed request. `waited` is the part of `took` spent in a queue, and `bytes` the response size if it is known.
     pub(crate) fn done(&self, mut labels: RequestLabels, code: u16, took: Duration, waited: Duration, bytes: Option<u64>) {
+        if labels.is_termination(code) {
+            self.terminations.get_or_create(&TerminationLabels { code, resource_labels: labels.resource_labels.clone() }).inc();
+        }
         if REJECTION_CODES.contains(&code) {
             labels.dry_run = "";
         } else {
@@ -138,6 +174,12 @@ impl Metrics {
         all.register("apiserver_current_inflight_requests", "Requests in flight", in_flight.clone());
         all.register("apiserver_longrunning_requests", "Open watches and streams", long_running.clone());
         all.register("apiserver_requested_deprecated_apis", "1 for each deprecated API that has been requested", deprecated.clone());
+        all.register("apiserver_request_terminations", "Requests that were refused for overload or timed out", self.terminations.clone());
+        all.register(
+            "apiserver_client_certificate_expiration_seconds",
+            "Remaining lifetime of the client certificate of each request that had one",
+            self.client_certificates.clone(),
+        );
     }
 
     /// Renders `/metrics/slis`.

@@ -24,7 +24,7 @@ use crate::discovery::openapi::OpenApi;
 use crate::egress::Egress;
 use crate::filters::limits::Limits;
 use crate::flowcontrol;
-use crate::metrics::{self, Metrics};
+use crate::metrics::{self, Metrics, MetricsSource};
 use crate::resources::{ResourceMetrics, Resources, TokenIssuer};
 use crate::rest::verbs::Watches;
 use crate::rest::{Admission, WritePipeline};
@@ -216,6 +216,16 @@ impl ApiServer {
     /// Whether every check of `/readyz` passes.
     pub fn is_ready(&self) -> bool {
         self.server.ready_checks().iter().all(|(_, passes)| *passes)
+    }
+
+    /// What `/metrics` returns, without a request that could wait for the store or for flow control.
+    pub async fn metrics(&self) -> Result<String, Status> {
+        self.server.metrics.extended(self.server.render_metrics()?).await
+    }
+
+    /// Adds the metrics of `source` to `/metrics`, for as long as the caller keeps it.
+    pub fn extend_metrics(&self, source: &Arc<dyn MetricsSource>) {
+        self.server.metrics.set_source(source);
     }
 
     /// Shuts down gracefully: `/readyz` fails, watches end, connections close after their open requests, and the background tasks stop.

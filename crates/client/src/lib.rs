@@ -17,6 +17,7 @@ pub mod pod_resources;
 mod queue;
 mod reflector;
 mod remote;
+mod request_metrics;
 pub mod scheduling;
 pub mod streams;
 pub mod volumes;
@@ -33,6 +34,7 @@ pub use panics::{catch_panic, restart_on_panic};
 pub use queue::{Next, Queue};
 pub use reflector::{reflect, retry_watch};
 pub use remote::{ClientIdentity, RemoteConfig, RemoteError, Servers, from_kubeconfig, remote, server_name};
+pub use request_metrics::RequestMetrics;
 
 use http::{Request, Response};
 use kube::client::Body;

@@ -22,5 +22,6 @@ pub use authn::{SignedTokens, TokenMode};
 pub use config::{ETCD_CLUSTER_VERSION, ETCD_VERSION, EtcdApiConfig};
 pub use error::{REASON_METADATA_KEY, status_of};
 pub use inspect::{inspect_grpc, inspect_json};
+pub use metrics::EtcdMetrics;
 pub use server::{EtcdApi, ServeError, serve};
 pub use transport::listener::Address;

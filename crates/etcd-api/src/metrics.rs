@@ -11,6 +11,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use prometheus_client::registry::Registry;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tricorn_store::Counter;
@@ -73,6 +74,12 @@ impl Metrics {
 
     /// Returns all metrics in Prometheus' text format.
     pub async fn render(self: &Arc<Self>, context: &ServiceContext) -> Result<String, fmt::Error> {
+        let mut process = Registry::default();
+        tricorn_metrics::register_process_metrics(&mut process);
+        Ok(self.render_without_process(context).await? + &tricorn_metrics::encode(&process)?)
+    }
+
+    async fn render_without_process(self: &Arc<Self>, context: &ServiceContext) -> Result<String, fmt::Error> {
         let keys = self.count_keys(context).await;
         let (metrics, context) = (self.clone(), context.clone());
         encoder::render(move |out| {
@@ -115,6 +122,20 @@ impl Metrics {
                 .map(|(status, count)| ([("name", name), ("status", status), ("type", probe)], count))
         });
         out.counters("etcd_server_healthchecks_total", "Checks of /livez and /readyz, by result.", totals)
+    }
+}
+
+/// The metrics of a running etcd API and its store, for a process that serves them together with others.
+#[derive(Clone)]
+pub struct EtcdMetrics {
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) context: ServiceContext,
+}
+
+impl EtcdMetrics {
+    /// Returns what `/metrics` does, without `process_*`.
+    pub async fn render(&self) -> Result<String, fmt::Error> {
+        self.metrics.render_without_process(&self.context).await
     }
 }
 

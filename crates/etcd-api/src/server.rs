@@ -36,7 +36,7 @@ use crate::config::EtcdApiConfig;
 use crate::http::browser::BrowserPolicy;
 use crate::http::endpoints::{Endpoints, not_found, require_grpc, routes};
 use crate::http::gateway;
-use crate::metrics::Metrics;
+use crate::metrics::{EtcdMetrics, Metrics};
 use crate::services::{ServiceContext, watch};
 use crate::transport::limits::{LimitedStream, buffer_unary};
 use crate::transport::listener::{Address, Listener};
@@ -70,9 +70,15 @@ pub struct EtcdApi {
     /// Cleanup that outlives dropped calls.
     background: TaskTracker,
     drain_timeout: Duration,
+    metrics: EtcdMetrics,
 }
 
 impl EtcdApi {
+    /// Its metrics and the store's.
+    pub fn metrics(&self) -> EtcdMetrics {
+        self.metrics.clone()
+    }
+
     /// Waits until the shutdown token has been cancelled and open requests have ended or been cut off.
     pub async fn closed(mut self) {
         while self.tasks.join_next().await.is_some() {}
@@ -151,7 +157,8 @@ async fn start(store: Store, config: EtcdApiConfig, shutdown: CancellationToken)
     let sockets = config.listen.iter().chain(&config.http_listen).filter_map(Address::path).map(|path| path.display().to_string());
     let listening = bound_addresses.chain(sockets).collect::<Vec<_>>().join(",");
     tracing::info!(addresses = %listening, tls = config.tls.is_some(), "ready to serve client requests");
-    Ok(EtcdApi { addresses, metrics_addresses, tasks, background: context.background, drain_timeout: config.drain_timeout })
+    let (background, drain_timeout) = (context.background.clone(), config.drain_timeout);
+    Ok(EtcdApi { addresses, metrics_addresses, tasks, background, drain_timeout, metrics: EtcdMetrics { metrics, context } })
 }
 
 fn grpc_routes(context: &ServiceContext) -> Routes {

@@ -7,6 +7,7 @@
 mod actions;
 mod cache;
 mod framework;
+mod metrics;
 mod plugins;
 mod queue;
 mod run;
@@ -14,6 +15,7 @@ mod scheduler;
 #[cfg(test)]
 mod testing;
 
+pub use metrics::register_metrics;
 pub use run::{Context, run};
 
 /// Pods that name this scheduler, or none, are scheduled here.

@@ -51,18 +51,49 @@ impl State {
     }
 }
 
+/// One attempt to schedule a pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Attempt {
+    /// Counted from 1.
+    pub(crate) number: u32,
+    pub(crate) started: Instant,
+    /// When the pod's first attempt started.
+    pub(crate) first_started: Instant,
+}
+
+/// How many pods are in each state. Those in flight are in none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Pending {
+    pub(crate) active: usize,
+    pub(crate) backoff: usize,
+    pub(crate) unschedulable: usize,
+    pub(crate) gated: usize,
+}
+
+impl Pending {
+    fn count_of(&mut self, state: State) -> Option<&mut usize> {
+        match state {
+            State::Gated => Some(&mut self.gated),
+            State::Active => Some(&mut self.active),
+            State::Backoff { .. } => Some(&mut self.backoff),
+            State::Unschedulable { .. } => Some(&mut self.unschedulable),
+            State::InFlight(_) => None,
+        }
+    }
+}
+
 struct Entry {
     pod: Arc<PodInfo>,
     state: State,
     /// The highest priority first, then the order of arrival.
     rank: (Reverse<i32>, u64),
-    attempts: u32,
+    last_attempt: Option<Attempt>,
     skipped_backoffs: u32,
 }
 
 impl Entry {
     fn backoff(&self) -> Duration {
-        let failures = self.attempts.saturating_sub(self.skipped_backoffs);
+        let failures = self.last_attempt.map_or(0, |attempt| attempt.number).saturating_sub(self.skipped_backoffs);
         Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF).delay(failures.saturating_sub(1))
     }
 }
@@ -76,6 +107,7 @@ pub(crate) struct Queue {
     /// By plugin, the pods that it rejected in their last attempt and that are not active again yet.
     rejected: HashMap<&'static str, HashSet<Key>>,
     arrivals: u64,
+    pending: Pending,
 }
 
 impl Queue {
@@ -85,7 +117,8 @@ impl Queue {
         let Some(entry) = self.entries.get_mut(&key) else {
             self.arrivals += 1;
             let rank = (Reverse(pod.priority), self.arrivals);
-            self.entries.insert(key.clone(), Entry { pod, state: State::Gated, rank, attempts: 0, skipped_backoffs: 0 });
+            self.entries.insert(key.clone(), Entry { pod, state: State::Gated, rank, last_attempt: None, skipped_backoffs: 0 });
+            self.pending.gated += 1;
             return self.activate(&key);
         };
         let changed = entry.pod.pod.spec != pod.pod.spec || entry.pod.labels() != pod.labels();
@@ -99,7 +132,7 @@ impl Queue {
 
     pub(crate) fn remove(&mut self, key: &Key) {
         self.set_state(key, State::Gated);
-        self.entries.remove(key);
+        self.pending.gated -= usize::from(self.entries.remove(key).is_some());
     }
 
     /// Takes the next pod to schedule. It stays in flight until [`Queue::done`] or [`Queue::remove`].
@@ -110,8 +143,18 @@ impl Queue {
         let (_, key) = self.active.pop_first()?;
         let entry = self.entries.get_mut(&key)?;
         entry.state = State::InFlight(QueueingHint::Skip);
-        entry.attempts = entry.attempts.saturating_add(1);
+        self.pending.active -= 1;
+        let (before, first_started) = entry.last_attempt.map_or((0, now), |last| (last.number, last.first_started));
+        entry.last_attempt = Some(Attempt { number: before.saturating_add(1), started: now, first_started });
         Some(entry.pod.clone())
+    }
+
+    pub(crate) fn last_attempt(&self, key: &Key) -> Option<Attempt> {
+        self.entries.get(key)?.last_attempt
+    }
+
+    pub(crate) fn pending(&self) -> Pending {
+        self.pending
     }
 
     /// When a pod becomes active if no event comes first.
@@ -186,6 +229,12 @@ impl Queue {
     fn set_state(&mut self, key: &Key, state: State) {
         let Some(entry) = self.entries.get_mut(key) else { return };
         let old = std::mem::replace(&mut entry.state, state);
+        if let Some(count) = self.pending.count_of(old) {
+            *count -= 1;
+        }
+        if let Some(count) = self.pending.count_of(state) {
+            *count += 1;
+        }
         if old == State::Active {
             self.active.remove(&entry.rank);
         }

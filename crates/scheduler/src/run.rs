@@ -15,6 +15,7 @@ use crate::SCHEDULER_NAME;
 use crate::actions::Executor;
 use crate::cache::{Delta, PodInfo};
 use crate::framework::TieBreak;
+use crate::metrics::{self, PendingGauges};
 use crate::scheduler::{Outcome, Scheduler, Update};
 
 /// No further pod is scheduled while this many actions are running.
@@ -97,6 +98,7 @@ fn subscribe<K: Kind>(
 async fn schedule(mut updates: UnboundedReceiver<Update>, executor: &Arc<Executor>, tasks: &mut JoinSet<(Arc<PodInfo>, Outcome)>) {
     let mut scheduler = Scheduler::default();
     let mut start = 0_usize;
+    let pending = PendingGauges::new();
     loop {
         for _ in 0..updates.len() {
             let Ok(update) = updates.try_recv() else { break };
@@ -107,12 +109,23 @@ async fn schedule(mut updates: UnboundedReceiver<Update>, executor: &Arc<Executo
         }
         let has_capacity = tasks.len() < MAX_CONCURRENT_ACTIONS;
         let tie_break = TieBreak { start, random: rand::rng().random_range(0..usize::MAX) };
-        if has_capacity && let Some((pod, action)) = scheduler.next_action(tie_break, Instant::now()) {
+        let now = Instant::now();
+        let next = has_capacity.then(|| scheduler.next_action(tie_break, now)).flatten();
+        pending.set(scheduler.queue().pending());
+        if let Some((pod, action)) = next {
+            let attempt = scheduler.queue().last_attempt(&pod.key);
+            // An action that follows PreBind belongs to an earlier cycle.
+            if attempt.is_some_and(|attempt| attempt.started == now) {
+                metrics::record_cycle(&action, now.elapsed());
+            }
             start = start.wrapping_add(1);
             let executor = executor.clone();
             tasks.spawn(async move {
-                let outcome = catch_panic("scheduler", executor.execute(&pod, action)).await;
-                (pod, outcome.unwrap_or(Outcome::Failed))
+                let outcome = catch_panic("scheduler", executor.execute(&pod, action)).await.unwrap_or(Outcome::Failed);
+                if let Some(attempt) = attempt {
+                    metrics::record_outcome(attempt, &outcome, Instant::now());
+                }
+                (pod, outcome)
             });
             // A long queue must not keep other tasks from running.
             tokio::task::yield_now().await;

@@ -89,6 +89,10 @@ impl Scheduler {
         })
     }
 
+    pub(crate) fn queue(&self) -> &Queue {
+        &self.queue
+    }
+
     /// When [`Scheduler::next_action`] may have something to do without any further input.
     pub(crate) fn next_timer(&self) -> Option<Instant> {
         self.queue.next_timer().into_iter().chain(self.next_pre_bind_check).min()

@@ -34,6 +34,13 @@ pub(super) struct ResponseLabels {
     pub labels: RequestLabels,
 }
 
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+pub(super) struct TerminationLabels {
+    pub code: u16,
+    #[prometheus(flatten)]
+    pub resource_labels: ResourceLabels,
+}
+
 impl RequestLabels {
     /// Leaves out the resource, which may not exist.
     pub(crate) fn new(info: &RequestInfo, query: &Query, headers: &HeaderMap) -> Self {
@@ -66,6 +73,11 @@ impl RequestLabels {
     /// Adds the resource, once it is known to exist.
     pub(crate) fn of(self, RequestInfo { group, version, resource, subresource, .. }: RequestInfo) -> Self {
         Self { resource_labels: ResourceLabels { group, resource, subresource, version, ..self.resource_labels }, ..self }
+    }
+
+    /// Whether `code` means overload or a timeout. An eviction gets 429 from a disruption budget, and a proxy passes on any code.
+    pub(super) fn is_termination(&self, code: u16) -> bool {
+        matches!(code, 429 | 504) && !matches!(self.resource_labels.subresource.as_str(), "eviction" | "proxy")
     }
 
     pub(super) fn is_read(&self) -> bool {

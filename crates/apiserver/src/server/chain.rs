@@ -84,6 +84,9 @@ async fn with_metrics(server: Arc<Server>, request: Request<Body>, caller: Calle
     let long_running = info.is_long_running();
     let labels = RequestLabels::new(&info, &query, request.headers());
     let in_flight = (!long_running).then(|| server.metrics.in_flight(info.is_mutating()));
+    if let Caller::Remote { certificate: Some(certificate), .. } = &caller {
+        server.metrics.client_certificate(certificate.until);
+    }
     let work = AssertUnwindSafe(Box::pin(with_timeout(server.clone(), request, RequestHead { caller, info: info.clone(), query, id })));
     let response = match work.catch_unwind().await {
         Ok(response) => response,

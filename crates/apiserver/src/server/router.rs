@@ -30,6 +30,9 @@ pub(super) async fn dispatch(server: &Server, context: &RequestContext, request:
     if is_openapi {
         return Box::pin(server.openapi.serve(&server.storage, &server.aggregator.services(), context, request)).await;
     }
+    if !info.is_resource && info.path.trim_end_matches('/') == "/metrics" {
+        return Ok(respond::text(StatusCode::OK, server.metrics.extended(server.render_metrics()?).await?));
+    }
     if !info.is_resource {
         return path(server, context);
     }
@@ -104,7 +107,6 @@ fn path(server: &Server, context: &RequestContext) -> HandlerResult {
         "/version" | "/.well-known/openid-configuration" | "/openid/v1/jwks" | "/api" if !only_reads => Err(Status::method_not_allowed()),
         _ if health::is_health_path(path) => health::serve(context, &server.metrics, || server.ready_checks()),
         "/version" => respond::pretty_document(context, &version::info()),
-        "/metrics" => Ok(respond::text(StatusCode::OK, server.render_metrics()?)),
         flowcontrol::DUMP_PATH => {
             Ok(server.limits.flow.as_ref().map_or_else(respond::page_not_found, |flow| respond::text(StatusCode::OK, flow.dump())))
         }

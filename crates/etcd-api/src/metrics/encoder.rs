@@ -12,11 +12,10 @@ use tricorn_store::TimingSnapshot;
 
 const NO_LABELS: [(&str, &str); 0] = [];
 
-/// Returns the Prometheus text of the metrics that `collect` encodes, followed by the `process_*` metrics.
+/// Returns the Prometheus text of the metrics that `collect` encodes.
 pub(super) fn render(collect: impl Fn(&mut Encoder<'_>) -> fmt::Result + Send + Sync + 'static) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(FnCollector(collect)));
-    tricorn_metrics::register_process_metrics(&mut registry);
     // The only untyped metrics are the counters without `_total` (see `Encoder::counters`), which etcd declares as counters.
     Ok(tricorn_metrics::encode(&registry)?.replace(" untyped\n", " counter\n"))
 }

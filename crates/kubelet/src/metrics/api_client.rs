@@ -1,27 +1,15 @@
 //! Counts and times the kubelet's requests to the API.
 
-use std::time::Instant;
-
 use kube::client::Body;
 
 /// A client that passes its requests to `client`, and records them as `rest_client_*`.
 pub fn measured_client(client: kube::Client) -> kube::Client {
     let namespace = client.default_namespace().to_owned();
-    let measured = tower::service_fn(move |request: http::Request<Body>| {
+    let send = tower::service_fn(move |request: http::Request<Body>| {
         let client = client.clone();
-        async move {
-            let (method, started) = (request.method().clone(), Instant::now());
-            let response = client.send(request).await;
-            let code = response.as_ref().ok().map(http::Response::status);
-            super::operations::record_request(
-                method.as_str(),
-                code.as_ref().map_or("<error>", http::StatusCode::as_str),
-                started.elapsed(),
-            );
-            response
-        }
+        async move { client.send(request).await }
     });
-    kube::Client::new(measured, namespace)
+    super::operations::requests().client(send, &namespace)
 }
 
 #[cfg(test)]

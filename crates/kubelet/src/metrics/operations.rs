@@ -9,6 +9,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
+use tricorn_client::RequestMetrics;
 
 use super::exposition::Exposition;
 use super::{Event, probes};
@@ -18,7 +19,6 @@ pub(super) const DEFAULT_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.
 const POD_START_BUCKETS: [u16; 24] =
     [1, 2, 3, 4, 5, 6, 8, 10, 20, 30, 45, 60, 120, 180, 240, 300, 360, 480, 600, 900, 1200, 1800, 2700, 3600];
 const STORAGE_BUCKETS: [f64; 13] = [0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 15.0, 25.0, 50.0, 120.0, 300.0, 600.0];
-const REQUEST_BUCKETS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
 
 type ByOperation<M> = Family<[(&'static str, &'static str); 1], M>;
 type Labelled<M> = Family<Vec<(&'static str, String)>, M>;
@@ -40,8 +40,7 @@ struct Operations {
     /// Attempts, then errors.
     sandboxes: [Counter; 2],
     user_namespaced_sandboxes: [Counter; 2],
-    requests: Labelled<Counter>,
-    request_duration: Labelled<Histogram>,
+    requests: RequestMetrics,
     evictions: Mutex<HashMap<&'static str, u64>>,
 }
 
@@ -62,8 +61,7 @@ static OPERATIONS: LazyLock<Operations> = LazyLock::new(|| Operations {
     terminations: Family::default(),
     sandboxes: Default::default(),
     user_namespaced_sandboxes: Default::default(),
-    requests: Family::default(),
-    request_duration: Family::new_with_constructor(|| Histogram::new(REQUEST_BUCKETS)),
+    requests: RequestMetrics::default(),
     evictions: Mutex::default(),
 });
 
@@ -119,18 +117,15 @@ pub fn record(event: Event<'_>) {
     }
 }
 
-/// Records a request to the API. `code` is the response's status code.
-pub(super) fn record_request(method: &str, code: &str, time: Duration) {
-    OPERATIONS.requests.get_or_create(&labels(&[("code", code), ("method", method)])).inc();
-    OPERATIONS.request_duration.get_or_create(&labels(&[("verb", method)])).observe(time.as_secs_f64());
+pub(super) fn requests() -> &'static RequestMetrics {
+    &OPERATIONS.requests
 }
 
 pub(super) fn register(registry: &mut Registry) {
     let all = &*OPERATIONS;
     registry.register("storage_operation_duration_seconds", "Time that volume operations took", all.storage.clone());
     registry.register("storage_operation_errors", "Volume operations that failed", all.storage_errors.clone());
-    registry.register("rest_client_requests", "Requests to the API", all.requests.clone());
-    registry.register("rest_client_request_duration_seconds", "Time until the API's response began", all.request_duration.clone());
+    all.requests.register(registry);
     let kubelet = registry.sub_registry_with_prefix("kubelet");
     kubelet.register("pod_start_duration_seconds", "Time from first seeing a pod until its containers ran", all.pod_start.clone());
     kubelet.register("pod_worker_duration_seconds", "Time that a sync of a pod took", all.pod_sync.clone());

@@ -95,3 +95,22 @@ fn unschedulable_pods_are_tried_again_after_a_while() {
     assert!(queue.pop(now + MAX_UNSCHEDULABLE_DURATION - Duration::from_secs(1)).is_none());
     assert!(queue.pop(now + MAX_UNSCHEDULABLE_DURATION).is_some());
 }
+
+#[test]
+fn pending_pods_and_attempts_are_counted_through_every_state() {
+    let (mut queue, a, first) = rejected_by("NodeResourcesFit");
+    assert_eq!(queue.pending(), Pending::default());
+    queue.upsert(info(with(testing::pod("b", 0, "1"), "/spec/schedulingGates", json!([{"name": "example.com/wait"}]))));
+    let gated = Pending { gated: 1, ..Pending::default() };
+    queue.done(&a, QueueingHint::Skip, first);
+    assert_eq!(queue.pending(), Pending { unschedulable: 1, ..gated });
+    queue.on_event(&ClusterEvent::NodeAdded, first);
+    assert_eq!(queue.pending(), Pending { backoff: 1, ..gated });
+    let second = first + INITIAL_BACKOFF;
+    queue.pop(second).unwrap();
+    assert_eq!(queue.last_attempt(&a.key), Some(Attempt { number: 2, started: second, first_started: first }));
+    queue.upsert(pod("b", 0));
+    assert_eq!(queue.pending(), Pending { active: 1, ..Pending::default() });
+    ["a", "b", "unknown"].into_iter().for_each(|name| queue.remove(&pod(name, 0).key));
+    assert_eq!(queue.pending(), Pending::default());
+}
