@@ -4,6 +4,7 @@ pub mod allocator;
 pub mod host;
 pub mod lock;
 pub mod memory;
+pub mod metrics_port;
 pub mod oom_score;
 pub mod open_files;
 pub mod signals;

@@ -62,7 +62,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
 
     let store_config = store::store_config(&config, &membership, &certificates)?;
     let Some(store) = open_store(store_config, &stop).await.context("open the store")? else { return Ok(()) };
-    let served = match membership.complete(&config.join, &store, &stop).await {
+    let served = match metrics::while_starting(&config, &store, membership.complete(&config.join, &store, &stop)).await {
         Ok(true) => Box::pin(serve(&config, &membership, &certificates, &store, listener, &stop)).await,
         other => other.map(drop),
     };
@@ -116,8 +116,10 @@ async fn serve(
         tracing::info!(server = name, "shutting down");
         stop_services.cancel();
     };
-    let (served, ()) =
-        tokio::join!(services::run(Running { config, membership, certificates, store, api: &api }, &stop_services), stopping);
+    let (served, ()) = tokio::join!(
+        services::run(Running { config, membership, certificates, store, api: &api, etcd_api: &etcd_api }, &stop_services),
+        stopping
+    );
     // Leadership goes first, so that the other servers need no election timeout to take over.
     store.step_down().await;
     stop_leader.cancel();

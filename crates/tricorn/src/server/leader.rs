@@ -10,9 +10,11 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tricorn_apiserver::ApiServer;
 use tricorn_client::leader::{self, Leadership};
-use tricorn_client::{Clock, Informers, Recorder, in_process};
+use tricorn_client::{Clock, Informers, Recorder};
 use tricorn_meta::UserInfo;
 use tricorn_store::Store;
+
+use super::metrics::leader::{Leading, REQUESTS};
 
 /// The renewal interval and duration of the Leases that name the leader. They are informational: Raft alone decides who leads.
 const LEASE_RENEWAL: Duration = Duration::from_secs(10);
@@ -70,10 +72,11 @@ impl LeaderComponents {
             return;
         }
         let api = self.api.clone();
-        let connect = move |user| in_process(api.local_service(user, Some(term)), "default");
+        let connect = move |user| REQUESTS.client(api.local_service(user, Some(term)), "default");
         let manager = connect(tricorn_controllers::manager_user());
         let scheduler = connect(UserInfo::new("system:kube-scheduler", ["system:authenticated"]));
         let informers = Informers::new(manager.clone(), token.clone());
+        let _leading = Leading::new(informers.of());
         let (recorder, recording) = Recorder::new(manager.clone(), "controllermanager", "", token.clone());
         let (scheduler_recorder, scheduler_recording) = Recorder::new(scheduler.clone(), "default-scheduler", "", token.clone());
         let leases = [("kube-controller-manager", manager), ("kube-scheduler", scheduler.clone())];

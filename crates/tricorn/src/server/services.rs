@@ -20,6 +20,7 @@ pub(super) struct Running<'a> {
     pub certificates: &'a Arc<ServerCertificates>,
     pub store: &'a Store,
     pub api: &'a ApiServer,
+    pub etcd_api: &'a tricorn_etcd_api::EtcdApi,
 }
 
 /// Runs the services until `stop` is cancelled. One that fails cancels `stop`, and its error is returned once all have ended.
