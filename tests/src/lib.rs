@@ -28,5 +28,6 @@ pub use ports::{free_ports, free_urls};
 pub use python::python;
 pub use registry::{Registry, Scheme};
 pub use single_server::SingleServer;
+pub use upstream::seaweedfs;
 pub use upstream::{traefik, upstream};
 pub use wait::{until, within};

@@ -21,6 +21,11 @@ pub async fn traefik() -> Option<PathBuf> {
     install("conda", &["traefik=3.7.1"], "traefik").await
 }
 
+/// The path of SeaweedFS, an S3 service, in the same way.
+pub async fn seaweedfs() -> Option<PathBuf> {
+    install("conda", &["seaweedfs=4.18"], "weed").await
+}
+
 /// Runs a script of `deploy/`, which prints the folder that holds `program`.
 async fn install(script: &str, arguments: &[&str], program: &str) -> Option<PathBuf> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy").join(script);

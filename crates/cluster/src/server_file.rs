@@ -36,8 +36,8 @@ pub struct ServerFile {
 /// Advice for an unusable data directory. Removal comes first, because a known member that returns without its data is refused.
 pub(crate) const REJOIN_ADVICE: &str = "`tricorn member remove` this server, empty its data directory and join again";
 /// Always given after [`REJOIN_ADVICE`], because the other servers may still have all the data.
-pub(crate) const RESTORE_ADVICE: &str =
-    "Only if no other server is left, run `tricorn snapshot restore` into it: that creates a new cluster without the later writes";
+pub(crate) const RESTORE_ADVICE: &str = "Only if no other server is left, run `tricorn restore --replace` or `tricorn snapshot restore` into it: that creates a new cluster \
+     without the later writes";
 
 /// The progress of `--force-new-cluster`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,6 +100,11 @@ impl ServerFile {
     /// The same server as the founder of a new cluster, after a restore.
     pub fn into_founder(self, cluster_id: u64) -> Self {
         Self { cluster_id: format!("{cluster_id:x}"), forcing: None, founder: true, ..self }
+    }
+
+    /// The same server under another name, after a restore.
+    pub fn renamed(self, name: &str) -> Self {
+        Self { name: name.to_owned(), ..self }
     }
 
     /// Refuses the keys of another cluster, whose clients would otherwise be served this cluster's data.

@@ -40,9 +40,11 @@ async fn snapshot_restores_a_lost_cluster() {
     std::fs::remove_file(dir.join("store.json")).unwrap();
     let flags: Vec<String> = arguments(dir).0.into_iter().map(|word| if word == "a" { "s1".into() } else { word }).collect();
     tricorn(&flags.iter().map(String::as_str).collect::<Vec<_>>()).await.fails(1, &["has lost its store"]);
-    // Without the keys, the snapshot is restored as a `tricorn etcd` directory.
+    // Without the keys, the snapshot is restored only for a member of `tricorn etcd`.
     let keyless = cluster.scratch("keyless");
-    tricorn(&["snapshot", "restore", &file, "--data-dir", &keyless.display().to_string()]).await.ok();
+    let restore = ["snapshot", "restore", &file, "--data-dir", keyless.to_str().unwrap()];
+    tricorn(&restore).await.fails(1, &["no server could start"]);
+    tricorn(&[&restore[..], &["--initial-cluster=default=http://127.0.0.1:2380"]].concat()).await.ok();
     tricorn(&arguments(&keyless).0.iter().map(String::as_str).collect::<Vec<_>>()).await.fails(1, &["has a store and no keys"]);
     // Restore from outside the host's namespace, so that the detected address is wrong.
     tricorn(&["snapshot", "restore", &file, "--data-dir", &data]).await.ok();

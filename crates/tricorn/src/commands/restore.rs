@@ -1,15 +1,119 @@
-//! `tricorn restore`. SKELETON
+//! `tricorn restore`.
 
-use anyhow::Result;
+mod next_steps;
 
-/// Restore a cluster from a backup
+use std::io::Write;
+use std::net::{IpAddr, Ipv4Addr};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+use clap::error::ErrorKind;
+use clap::{ArgMatches, Args as _};
+use tricorn_cluster::ServerFile;
+use tricorn_cluster::backup::{Backup, RestoreTarget, Restored, blocking};
+use tricorn_store_rocksdb::RocksDisk;
+
+use super::backup::{source, utc};
+use crate::process::host::{default_route_address, host_name};
+use crate::process::lock;
+use crate::server::https_url;
+
+/// Restore a cluster from a backup, and start its first server
+///
+/// Stop the old servers first. The server runs as the systemd unit if that is installed, and otherwise in the foreground.
 #[derive(clap::Args)]
-#[command(after_help = "Example:\n  tricorn restore")]
-pub struct Args {}
+#[command(
+    after_help = "Examples:\n  tricorn restore monday.backup --backup-secret-file secret\n  tricorn restore s3://backups/prod --backup-secret-file secret -- --worker      the newest backup; flags for the server\n  tricorn restore /var/lib/tricorn/backups --replace                             roll a stopped server back"
+)]
+pub struct Args {
+    /// Server name [default: the name of the server that is replaced, or the host name]
+    #[arg(long, env = "TRICORN_NAME", value_name = "NAME")]
+    name: Option<String>,
+    /// Data directory, which must be empty except for backups and volumes
+    #[arg(long, env = "TRICORN_DATA_DIR", value_name = "DIR", default_value = DEFAULT_DATA_DIR)]
+    data_dir: PathBuf,
+    /// IP address at which others reach this server [default: as for `tricorn server`]
+    #[arg(long, env = "TRICORN_ADVERTISE_ADDRESS", value_name = "ADDRESS")]
+    advertise_address: Option<IpAddr>,
+    /// Accept the data directory of a stopped server. Its store and keys are moved to replaced-* in it
+    #[arg(long)]
+    replace: bool,
+    /// Only fill the data directory
+    #[arg(long)]
+    no_start: bool,
+    /// Run the server in the foreground even if the systemd unit is installed
+    #[arg(long, conflicts_with = "no_start")]
+    foreground: bool,
+    #[command(flatten)]
+    source: source::Flags,
+    /// Further flags for `tricorn server`
+    #[arg(last = true, value_name = "SERVER FLAGS", conflicts_with = "no_start")]
+    server_flags: Vec<String>,
+}
+
+const DEFAULT_DATA_DIR: &str = "/var/lib/tricorn";
 
 impl Args {
-    /// Runs the command.
+    /// Restores the backup, prints what is left to do, and starts the server.
+    #[allow(clippy::print_stdout)]
     pub async fn run(self) -> Result<()> {
-        Ok(())
+        let dir = std::path::absolute(&self.data_dir)?;
+        // A damaged server.json is a reason to restore, not to refuse.
+        let replaced_name = ServerFile::read(&dir).ok().flatten().map(|server| server.name().to_owned());
+        let name = self.name.clone().or(replaced_name).unwrap_or_else(host_name);
+        let mut flags = vec![format!("--name={name}"), format!("--data-dir={}", dir.to_str().context("--data-dir is not UTF-8")?)];
+        flags.extend(self.advertise_address.map(|address| format!("--advertise-address={address}")));
+        flags.extend(self.server_flags);
+        let settings = parse_server_flags(&flags)?;
+        let (api_url, peer_url) = (url(&settings, "api_port"), url(&settings, "peer_port"));
+
+        let (location, backup) = self.source.open(&dir).await?;
+        eprintln!("restoring {location}, which {} saved at {}", backup.manifest.server, utc(backup.manifest.time));
+        let target = RestoreTarget { dir: dir.clone(), name, peer_url, replace: self.replace, disk: |dir| Arc::new(RocksDisk::at(dir)) };
+        let restored = blocking(move || restore(&target, backup)).await.with_context(|| format!("restore {location}"))?;
+        println!("restored revision {} into {}", restored.manifest.revision, dir.display());
+
+        let steps = next_steps::text(&restored, &dir, &api_url);
+        let command = format!("tricorn server {}", flags.join(" "));
+        if self.no_start {
+            println!("Start the server with: {command}\n\n{steps}");
+            return Ok(());
+        }
+        println!("\n{steps}\nThe server now runs in the foreground. Next time, start it with: {command}");
+        std::io::stdout().flush()?;
+        let error = std::process::Command::new(std::env::current_exe()?).arg("server").args(&flags).exec();
+        Err(error).context("the backup is restored, but the server could not be started")
     }
+}
+
+/// Finds mistakes in the server's flags before anything is changed.
+fn parse_server_flags(flags: &[String]) -> Result<ArgMatches> {
+    let command = super::server::Args::augment_args(clap::Command::new("tricorn server")).no_binary_name(true);
+    // The configuration file may supply what is missing.
+    if let Err(error) = command.clone().try_get_matches_from(flags)
+        && error.kind() != ErrorKind::MissingRequiredArgument
+    {
+        bail!("the flags for the server: {}", error.to_string().trim_start_matches("error: ").lines().next().unwrap_or_default());
+    }
+    Ok(command.ignore_errors(true).try_get_matches_from(flags)?)
+}
+
+/// The URL at which the server will probably listen on a port.
+fn url(settings: &ArgMatches, port: &str) -> String {
+    let given = |flag| settings.get_one::<IpAddr>(flag).copied().filter(|address| !address.is_unspecified());
+    let address = given("advertise_address").or(given("bind_address")).or_else(|| default_route_address("").ok());
+    https_url(address.unwrap_or(Ipv4Addr::LOCALHOST.into()), settings.get_one(port).copied().unwrap_or_default())
+}
+
+/// Restores under the directory's lock. A failure leaves neither a new directory nor a new lock file.
+fn restore(target: &RestoreTarget, backup: Backup) -> Result<Restored> {
+    let lock_file = target.dir.join("lock");
+    let missing: Vec<&Path> = lock_file.ancestors().take_while(|path| !path.exists()).collect();
+    let _lock = lock::acquire(&target.dir)?;
+    target.restore(backup).inspect_err(|_| {
+        // Only empty directories are removed.
+        let _ = missing.iter().try_for_each(|path| if *path == lock_file { std::fs::remove_file(path) } else { std::fs::remove_dir(path) });
+    })
 }

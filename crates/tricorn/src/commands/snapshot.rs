@@ -85,7 +85,8 @@ async fn save(target: &StoreTarget, file: &Path) -> Result<SnapshotInfo> {
     let admin = target.admin().await?;
     let chunks = admin.snapshot().await?;
     let progress = ProgressBar::new_spinner().with_style(ProgressStyle::with_template("{spinner:.cyan} {bytes}, {bytes_per_sec}")?);
-    let result = backup::save(chunks.inspect_ok(|chunk| progress.inc(chunk.len() as u64)), file).await;
+    let verify = |path: &Path| SnapshotFile { path, skip_hash_check: false }.verify();
+    let result = backup::save(chunks.inspect_ok(|chunk| progress.inc(chunk.len() as u64)), file, verify).await;
     progress.finish_and_clear();
     result
 }

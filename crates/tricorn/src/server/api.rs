@@ -87,7 +87,7 @@ pub fn api_config(
         disabled: config.disabled.clone(),
         data_dir: config.join.data_dir.clone(),
         vip: config.vip.address,
-        backups: config.backups.clone(),
+        backups: super::backup::config(config),
         api_port: config.api_port,
     });
     Ok(api)

@@ -90,6 +90,15 @@ impl Args {
         if Store::needs_takeover(dir) {
             bail!("{} is not empty, it has the data of an etcd; restore into a fresh directory", dir.display());
         }
+        // Both of the other forms say that a member of `tricorn etcd` is meant.
+        if self.data_dir.is_some() && self.initial_cluster.is_empty() && self.snapshot().is_of_servers()? {
+            bail!(
+                "no server could start from the result, so nothing was restored: a snapshot lacks the cluster's keys. First put the pki/ \
+                 and server.json of one of its servers into {}, or use `tricorn restore` with a backup. For a member of `tricorn etcd`, \
+                 add --initial-cluster",
+                dir.display()
+            );
+        }
         let wal_path = wal_dir::from_flag(&std::path::absolute(dir)?, self.wal_dir.as_deref())?;
         let _lock = lock::acquire_private(dir)?;
         if let Some(wal_path) = &wal_path {
