@@ -7,6 +7,8 @@ use anyhow::{Context, Result, bail};
 use tricorn_pki::files::write_private;
 use tricorn_pki::sha256_hex;
 
+use crate::text_file;
+
 /// The secret's name in `pki/`, and that of its copy in the data directory.
 pub(super) const SECRET_FILE: &str = "backup-secret";
 /// The key derivation does not slow down guessing, so a password is not enough.
@@ -23,9 +25,9 @@ impl fmt::Debug for BackupSecret {
 }
 
 impl BackupSecret {
-    /// The secret in `text`, without a byte order mark and surrounding white space.
+    /// The secret in `text`, without surrounding white space.
     pub fn parse(text: &str) -> Result<Self> {
-        let secret = text.trim_start_matches('\u{feff}').trim();
+        let secret = text.trim();
         if secret.len() < MIN_SECRET_BYTES || secret.contains('\n') {
             bail!("a backup secret is one line of at least {MIN_SECRET_BYTES} characters, as `tricorn backup secret` prints it");
         }
@@ -34,7 +36,7 @@ impl BackupSecret {
 
     /// The secret in a file.
     pub fn read(path: &Path) -> Result<Self> {
-        let read = || Self::parse(&std::fs::read_to_string(path)?);
+        let read = || Self::parse(&text_file::read(path)?);
         read().with_context(|| format!("read the backup secret {}", path.display()))
     }
 
@@ -66,7 +68,7 @@ impl BackupSecret {
     pub(super) fn keep_copy(&self, data_dir: &Path) -> Result<Option<PathBuf>> {
         let path = data_dir.join(SECRET_FILE);
         if path.exists() {
-            let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+            let text = text_file::read(&path).with_context(|| format!("read {}", path.display()))?;
             if Self::parse(&text).is_ok_and(|kept| kept == *self) {
                 return Ok(None);
             }
@@ -91,7 +93,7 @@ mod tests {
     #[test]
     fn a_secret_is_read_as_editors_save_it() {
         let secret = BackupSecret::example("a");
-        assert_eq!(BackupSecret::parse(&format!("\u{feff} {}\r\n", secret.expose())).unwrap(), secret);
+        assert_eq!(BackupSecret::parse(&format!(" {}\r\n", secret.expose())).unwrap(), secret);
         for text in ["", "password", &format!("{0}\n{0}", secret.expose())] {
             assert!(BackupSecret::parse(text).is_err(), "{text}");
         }

@@ -16,7 +16,7 @@ use tricorn_cluster::backup::{Backup, RestoreTarget, Restored, blocking};
 use tricorn_store_rocksdb::RocksDisk;
 
 use super::backup::{source, utc};
-use crate::process::host::{default_route_address, host_name};
+use crate::process::host::{default_route_address, server_name};
 use crate::process::lock;
 use crate::server::https_url;
 
@@ -62,7 +62,7 @@ impl Args {
         let dir = std::path::absolute(&self.data_dir)?;
         // A damaged server.json is a reason to restore, not to refuse.
         let replaced_name = ServerFile::read(&dir).ok().flatten().map(|server| server.name().to_owned());
-        let name = self.name.clone().or(replaced_name).unwrap_or_else(host_name);
+        let name = server_name(self.name.as_deref().or(replaced_name.as_deref()), &dir)?;
         let mut flags = vec![format!("--name={name}"), format!("--data-dir={}", dir.to_str().context("--data-dir is not UTF-8")?)];
         flags.extend(self.advertise_address.map(|address| format!("--advertise-address={address}")));
         flags.extend(self.server_flags);

@@ -12,14 +12,14 @@ pub(super) fn load(file: Option<&Path>) -> Result<Credentials> {
         return Credentials::from_env()
             .context("no S3 credentials: set --backup-s3-credentials-file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
     };
-    let read = || parse(&std::fs::read_to_string(path)?);
+    let read = || parse(&crate::text_file::read(path)?);
     read().with_context(|| format!("read the S3 credentials {}", path.display()))
 }
 
 /// Reads the profile `default` of AWS's credentials file, or a file of environment variables.
 fn parse(text: &str) -> Result<Credentials> {
     let (mut values, mut is_default) = (BTreeMap::new(), true);
-    for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
+    for line in text.lines().map(str::trim) {
         if line.starts_with('[') {
             is_default = line == "[default]";
         } else if is_default && let Some((key, value)) = line.trim_start_matches("export ").split_once('=') {
@@ -40,7 +40,7 @@ mod tests {
 
     #[test]
     fn both_forms_are_read() {
-        let profiles = "\u{feff}[default]\r\naws_access_key_id = a\r\n# aws_access_key_id = old\r\naws_secret_access_key = b=\r\n\
+        let profiles = "[default]\r\naws_access_key_id = a\r\n# aws_access_key_id = old\r\naws_secret_access_key = b=\r\n\
                         [other]\r\naws_access_key_id = c\r\n";
         assert_eq!(parse(profiles).unwrap(), Credentials::new("a", "b="));
         let variables = "export AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=\"b\"\nAWS_SESSION_TOKEN='t'";

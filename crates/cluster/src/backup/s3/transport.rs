@@ -100,7 +100,7 @@ impl Transport {
 
 fn tls_config(ca_file: Option<&Path>) -> Result<ClientConfig> {
     if let Some(path) = ca_file {
-        let read = || anyhow::Ok(tricorn_pki::client_config(std::fs::read_to_string(path)?.trim_start_matches('\u{feff}'), None, &[])?);
+        let read = || anyhow::Ok(tricorn_pki::client_config(&crate::text_file::read(path)?, None, &[])?);
         return read().with_context(|| format!("use the certificates in {}", path.display()));
     }
     let mut roots = RootCertStore::empty();

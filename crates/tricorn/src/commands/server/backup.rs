@@ -7,13 +7,13 @@ use anyhow::{Result, bail};
 use tricorn_cluster::backup::{BACKUPS_DIR, BackupConfig, BackupSecret, S3Path};
 
 use crate::commands::backup::s3;
-use crate::store::flags::parse_duration;
+use crate::units;
 
 #[derive(clap::Args)]
 #[group(id = "backup")]
 pub struct Flags {
     /// Time between backups; 0 for no schedule
-    #[arg(long, env = "TRICORN_BACKUP_INTERVAL", value_name = "DURATION", default_value = "6h", value_parser = parse_duration)]
+    #[arg(long, env = "TRICORN_BACKUP_INTERVAL", value_name = "DURATION", default_value = "6h", value_parser = units::duration)]
     backup_interval: Duration,
     /// Number of scheduled backups to keep in the directory and in the bucket, and as many manual ones; 0 keeps all
     #[arg(long, env = "TRICORN_BACKUP_RETENTION", value_name = "COUNT", default_value_t = 12)]
