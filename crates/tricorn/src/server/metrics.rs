@@ -80,12 +80,7 @@ struct Local {
 
 impl Local {
     fn new(config: &super::Config, store: &Store) -> Self {
-        Self {
-            name: config.join.name.clone(),
-            store: store.clone(),
-            pki: config.join.data_dir.join("pki"),
-            vip: config.vip.address,
-        }
+        Self { name: config.join.name.clone(), store: store.clone(), pki: config.join.data_dir.join("pki"), vip: config.vip.address }
     }
 
     async fn registry(&self, is_ready: bool) -> Registry {
