@@ -48,6 +48,7 @@ mod tasks;
 mod testing;
 
 pub use audit::{Audit, AuditLog, AuditMode, AuditWebhook, RotatedFile, Rotation};
+pub use auth::RevokedCertificates;
 pub use auth::{Authentication, AuthenticationOptions, AuthorizationOptions, Authorizers, OidcOptions, TokenAuthenticator, UNJOINED_EXTRA};
 pub use codec::decode::read_object;
 pub use discovery::version::KUBERNETES_VERSION;

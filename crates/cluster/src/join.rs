@@ -6,5 +6,5 @@ mod server;
 mod token_source;
 
 pub use agent::{AgentJoinConfig, AgentMembership, join_agent, maintain_membership};
-pub use server::{ServerJoinConfig, ServerMembership, join_server};
+pub use server::{FirstStart, ServerJoinConfig, ServerMembership, join_server};
 pub use token_source::TokenSource;

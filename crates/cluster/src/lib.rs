@@ -15,6 +15,7 @@ pub mod protocol;
 pub mod revocation;
 pub mod rotation;
 pub mod routes;
+mod secrets_key;
 mod server_file;
 pub mod skew;
 pub mod status;

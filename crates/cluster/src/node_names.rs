@@ -1,7 +1,7 @@
 //! Ownership of node names, so that a join token cannot be used to take over an existing node.
 //!
 //! A name belongs to the public keys of the agent that joined with it. No secret is stored: a certificate for those keys is useless without
-//! the private keys.
+//! the private keys. When a name passes to another agent, the keys of the previous one are revoked in the same transaction.
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -9,6 +9,8 @@ use tricorn_proto::etcdserverpb::request_op::Request;
 use tricorn_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use tricorn_proto::mvccpb::KeyValue;
 use tricorn_registry::{Store, StoredResource, mod_revision_equals};
+
+use crate::revocation::{self, Revocation};
 
 /// Outside `/registry`, like the join tokens.
 const KEY_PREFIX: &str = "/tricorn/nodes/";
@@ -18,7 +20,7 @@ pub const RESERVATION_SECONDS: u64 = 300;
 /// The agent that owns a name.
 #[derive(Debug, Serialize, Deserialize)]
 struct Owner {
-    /// Digests of its public keys.
+    /// Digests of its public keys: the kubelet's client key, its serving key and the proxy's key.
     keys: Vec<String>,
     /// When it last received certificates, in Unix seconds.
     joined: i64,
@@ -33,31 +35,82 @@ pub enum Claim {
     Reserved,
     /// The Node belongs to another agent.
     Taken,
+    /// The agent's keys have been revoked.
+    Revoked,
+}
+
+/// The keys with which a worker is a client of the API. The serving key is left out, because anyone can learn it and join with it, and its
+/// revocation would then shut out its real owner.
+fn client_keys(keys: &[String]) -> impl Iterator<Item = &String> {
+    keys.iter().step_by(2)
+}
+
+/// What the store has for a name.
+struct Name {
+    key: String,
+    /// The revision of the owner's record; 0 if there is none.
+    revision: i64,
+    owner: Option<Owner>,
+    node_key: String,
+    node_exists: bool,
+}
+
+impl Name {
+    async fn read(store: &Store, name: &str) -> Result<Self> {
+        let (key, node_key) = (format!("{KEY_PREFIX}{name}"), StoredResource::builtin("", "nodes", false).key("", name));
+        let (record, node_exists) = (get(store, &key).await?, get(store, &node_key).await?.is_some());
+        let owner = record.as_ref().map(|kv| serde_json::from_slice(&kv.value)).transpose().with_context(|| format!("read {key}"))?;
+        Ok(Self { key, revision: record.map_or(0, |kv| kv.mod_revision), owner, node_key, node_exists })
+    }
+
+    /// Writes `owner` and `revocation`, unless the name has changed since it was read. Of two concurrent writers, the loser reads again.
+    async fn write(&self, store: &Store, owner: &Owner, revocation: Option<&Revocation>) -> Result<bool> {
+        let mut compare = vec![mod_revision_equals(self.key.clone().into(), self.revision)];
+        if !self.node_exists {
+            compare.push(mod_revision_equals(self.node_key.clone().into(), 0));
+        }
+        let owner = PutRequest { key: self.key.clone().into(), value: serde_json::to_vec(owner)?.into(), ..PutRequest::default() };
+        let puts = [owner].into_iter().chain(revocation.map(Revocation::to_put).transpose()?);
+        let success = puts.map(|put| RequestOp { request: Some(Request::RequestPut(put)) }).collect();
+        let request = TxnRequest { compare, success, failure: Vec::new() };
+        Ok(store.txn(request, None).await.with_context(|| format!("write {}", self.key))?.succeeded)
+    }
 }
 
 /// Records the agent with these keys as the owner of `name`, if it may have the name. A node certificate for the name counts only when no
 /// owner is recorded, because another machine may have replaced the one that holds the certificate.
 pub async fn claim(store: &Store, name: &str, keys: &[String], has_node_certificate: bool, now: i64) -> Result<Claim> {
-    let (key, node) = (format!("{KEY_PREFIX}{name}"), StoredResource::builtin("", "nodes", false).key("", name));
-    let value = serde_json::to_vec(&Owner { keys: keys.to_vec(), joined: now })?;
     loop {
-        let (before, node_exists) = (get(store, &key).await?, get(store, &node).await?.is_some());
-        let owner: Option<Owner> =
-            before.as_ref().map(|kv| serde_json::from_slice(&kv.value)).transpose().with_context(|| format!("read {key}"))?;
-        let claim = decide(owner.as_ref(), node_exists, keys, has_node_certificate, now);
+        let found = Name::read(store, name).await?;
+        let revoked: Vec<String> = revocation::list(store).await?.into_iter().flat_map(|revocation| revocation.keys).collect();
+        if client_keys(keys).any(|key| revoked.contains(key)) {
+            return Ok(Claim::Revoked);
+        }
+        let claim = decide(found.owner.as_ref(), found.node_exists, keys, has_node_certificate, now);
         if claim != Claim::Granted {
             return Ok(claim);
         }
-        // Compare-and-swap: of two concurrent claims, the loser reads again.
-        let mut compare = vec![mod_revision_equals(key.clone().into(), before.map_or(0, |kv| kv.mod_revision))];
-        if !node_exists {
-            compare.push(mod_revision_equals(node.clone().into(), 0));
-        }
-        let put = PutRequest { key: key.clone().into(), value: value.clone().into(), ..PutRequest::default() };
-        let success = vec![RequestOp { request: Some(Request::RequestPut(put)) }];
-        let request = TxnRequest { compare, success, failure: Vec::new() };
-        if store.txn(request, None).await.with_context(|| format!("write {key}"))?.succeeded {
+        let previous = found.owner.iter().flat_map(|owner| client_keys(&owner.keys));
+        let replaced: Vec<String> = previous.filter(|key| !keys.contains(key) && !revoked.contains(key)).cloned().collect();
+        let revocation = (!replaced.is_empty()).then(|| Revocation::of_replaced_node(name, replaced, now));
+        if found.write(store, &Owner { keys: keys.to_vec(), joined: now }, revocation.as_ref()).await? {
             return Ok(Claim::Granted);
+        }
+    }
+}
+
+/// Revokes the certificates of the agent that owns `name`. Returns `None` if the name has neither an owner nor a Node.
+pub async fn revoke(store: &Store, name: &str, now: i64) -> Result<Option<Revocation>> {
+    loop {
+        let found = Name::read(store, name).await?;
+        if found.owner.is_none() && !found.node_exists {
+            return Ok(None);
+        }
+        let keys = found.owner.as_ref().map(|owner| owner.keys.clone()).unwrap_or_default();
+        let revocation = Revocation::of_node(name, client_keys(&keys).cloned().collect(), now);
+        // The reservation ends, so a replacement can join as soon as the Node is deleted.
+        if found.write(store, &Owner { keys, joined: 0 }, Some(&revocation)).await? {
+            return Ok(Some(revocation));
         }
     }
 }
@@ -133,6 +186,26 @@ mod tests {
         let node = PutRequest { key: "/registry/minions/w1".into(), value: "{}".into(), ..PutRequest::default() };
         store.put(node, None).await.unwrap();
         assert_eq!((join(first, 1000).await, join(second, 1000).await), (Claim::Granted, Claim::Taken));
+        store.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_keys_of_a_revoked_or_replaced_worker_get_no_name() {
+        const NOW: i64 = 1_000_000;
+        let store = Store::start(StoreConfig::new("a", MemoryDisk::default())).await.unwrap();
+        store.wait_until_ready().await;
+        let join = async |name: &str, keys: [&str; 3], now: i64| claim(&store, name, &keys.map(str::to_owned), false, now).await.unwrap();
+        let (first, second, third) = (["a", "serving", "b"], ["c", "serving", "d"], ["e", "serving", "f"]);
+
+        assert_eq!(revoke(&store, "w1", NOW).await.unwrap(), None);
+        assert_eq!([join("w1", first, NOW).await, join("w1", first, NOW).await], [Claim::Granted; 2]);
+        assert_eq!(revoke(&store, "w1", NOW).await.unwrap().unwrap().keys, ["a", "b"]);
+        assert_eq!([join("w1", first, NOW).await, join("w2", first, NOW).await], [Claim::Revoked; 2]);
+        assert_eq!(join("w1", second, NOW).await, Claim::Granted, "the name is not reserved");
+        assert_eq!(join("w1", third, NOW + 1000).await, Claim::Granted);
+        assert_eq!(join("w1", second, NOW + 2000).await, Claim::Revoked);
+        let kinds: Vec<String> = revocation::list(&store).await.unwrap().into_iter().map(|revocation| revocation.kind).collect();
+        assert_eq!(kinds, ["node", "replaced-node"]);
         store.shutdown().await.unwrap();
     }
 }

@@ -29,6 +29,7 @@ use crate::backup::BackupConfig;
 use crate::certificates::ServerCertificates;
 use crate::error::ApiError;
 use crate::protocol::{Addon, BASE_PATH, NetworkSettings, ServerStatus};
+use crate::revocation::Revocations;
 use crate::tokens::{AGENT_JOINERS, JoinTokens, SERVER_JOINERS};
 
 const ADMINS: &str = "system:masters";
@@ -50,6 +51,8 @@ pub struct RouteState {
     pub certificates: Arc<ServerCertificates>,
     /// Its join tokens.
     pub tokens: JoinTokens,
+    /// The revocations that it enforces.
+    pub revocations: Arc<Revocations>,
     /// The cluster's network settings.
     pub settings: NetworkSettings,
     /// The components that are switched off.

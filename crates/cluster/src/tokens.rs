@@ -20,6 +20,11 @@ const ID_DIGITS: usize = 10;
 /// An expired token stays listed this long. The next `create` after that deletes it.
 const EXPIRED_RETENTION_SECONDS: i64 = 7 * 24 * 3600;
 
+/// The lifetime of the tokens that the first server writes to its data directory.
+const INITIAL_TTL_SECONDS: i64 = 24 * 3600;
+/// Has the id of the cluster for which those tokens were made. A restore changes the id.
+const INITIAL_KEY: &str = "/tricorn/initial-tokens";
+
 /// The group of a client that authenticates with a server token.
 pub const SERVER_JOINERS: &str = "tricorn:joiners:server";
 /// The group of a client that authenticates with an agent token.
@@ -80,20 +85,37 @@ impl JoinTokens {
         Ok(self.records("").await?.into_iter().map(|record| record.info).collect())
     }
 
-    /// Writes a permanent token for each role to `token/` in the first server's data directory, unless the files exist.
+    /// Writes a token for each role to `token/` in the first server's data directory: once for a new cluster, and once after a restore.
+    /// They are not replaced when they expire or are deleted, because a restart must not create a credential.
     pub(crate) async fn write_initial(&self, data_dir: &Path) -> Result<()> {
-        let dir = data_dir.join("token");
+        let (dir, cluster) = (data_dir.join("token"), format!("{:x}", self.store.cluster_id()));
+        let request = RangeRequest { key: INITIAL_KEY.into(), ..RangeRequest::default() };
+        let made_for = self.store.range(request).await.context("read the join tokens")?.kvs.into_iter().next();
+        if made_for.as_ref().is_some_and(|kv| kv.value == cluster) {
+            return Ok(());
+        }
+        let mut has_written = false;
         for role in [Role::Server, Role::Agent] {
             let path = dir.join(role.as_str());
+            let text = std::fs::read_to_string(&path).ok();
             // A file is stale if another cluster was created here before the keys of a backup were copied in.
-            let existing = std::fs::read_to_string(&path).ok().and_then(|text| text.parse::<JoinToken>().ok());
-            let is_stale = existing.is_some_and(|token| token.check_authority(&self.authority_hash).is_err());
-            if path.exists() && !is_stale {
+            let is_stale = |text: &str| text.parse::<JoinToken>().is_ok_and(|token| token.check_authority(&self.authority_hash).is_err());
+            let is_kept = match &text {
+                Some(text) if !is_stale(text) => made_for.is_none() || self.authenticate(text).await?.is_some(),
+                _ => false,
+            };
+            if is_kept {
                 continue;
             }
             std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
-            let (token, _) = self.create(role, "created with the cluster", None).await?;
+            let (token, _) = self.create(role, "created with the cluster", Some(INITIAL_TTL_SECONDS)).await?;
             tricorn_pki::files::write_private(&path, &format!("{token}\n"))?;
+            tracing::info!(file = %path.display(), "wrote a join token, which is valid for 24 hours");
+            has_written = true;
+        }
+        if has_written || made_for.is_some() {
+            let put = PutRequest { key: INITIAL_KEY.into(), value: cluster.into(), ..PutRequest::default() };
+            self.store.put(put, None).await.context("record the initial join tokens")?;
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use crate::inspect::parse;
 use crate::{Error, KeyUsages, VerifiedRequest, not_after, sha256_hex};
 
 /// Certificates are backdated by this much, so that a peer whose clock lags (by a wrong daylight saving offset, say) accepts them.
-const CLOCK_SKEW: Duration = Duration::from_hours(1);
+pub(crate) const CLOCK_SKEW: Duration = Duration::from_hours(1);
 
 /// A certificate and the private key that belongs to it, both as PEM.
 ///

@@ -5,6 +5,7 @@
 mod authority;
 mod bootstrap_token;
 mod bundle;
+mod credential;
 mod der;
 mod derived;
 mod error;
@@ -26,6 +27,7 @@ mod verify;
 pub use authority::{Authority, Identity, Profile, Usage, new_key, public_key_hash};
 pub use bootstrap_token::BootstrapSecret;
 pub use bundle::bundle_errors;
+pub use credential::CertificateId;
 pub use error::Error;
 pub use inspect::{CertificateInfo, Subject, certificate_info, names, not_after, subject};
 pub use join::{JoinToken, Role, new_secret};

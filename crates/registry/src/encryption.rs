@@ -11,7 +11,8 @@ use bytes::Bytes;
 use cipher::Cipher;
 use config::Pattern;
 use kms::Kms;
-use std::sync::Arc;
+use sha2::{Digest, Sha256};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 use tricorn_meta::Status;
 
@@ -25,7 +26,13 @@ const STORED_AS_PROTOBUF: &str = "the value is protobuf: have kube-apiserver rew
 #[derive(Clone, Default)]
 pub struct Encryption {
     rules: Arc<ArcSwap<Vec<Rule>>>,
+    cluster_key: Arc<OnceLock<Provider>>,
     reconfigured: watch::Sender<()>,
+}
+
+/// The name of a cluster's own key in the values that it encrypts. It is derived from the key, so two different keys never share it.
+pub fn cluster_key_name(key: &[u8; 32]) -> String {
+    Sha256::digest(key).iter().take(6).fold("tricorn-".to_owned(), |name, byte| format!("{name}{byte:02x}"))
 }
 
 struct Rule {
@@ -105,6 +112,28 @@ impl Encryption {
         Ok(())
     }
 
+    /// Sets the cluster's own key, once, before the first object is read. It always decrypts Secrets, and it encrypts them unless the
+    /// configuration puts another key first. So no Secret is stored in plain text, whatever configuration is added or removed.
+    pub fn set_cluster_key(&self, key: &[u8; 32]) {
+        // Unlike AES-GCM with random nonces, secretbox does not limit the number of writes with one key.
+        if let Some(cipher) = cipher::secretbox(key) {
+            let prefix = format!("{ENCRYPTED_PREFIX}secretbox:v1:{}:", cluster_key_name(key));
+            self.cluster_key.get_or_init(|| Provider::Key { prefix, cipher });
+        }
+    }
+
+    fn cluster_key(&self, resource: &StoredResource) -> Option<&Provider> {
+        self.cluster_key.get().filter(|_| !resource.is_internal && resource.group.is_empty() && &*resource.plural == "secrets")
+    }
+
+    /// The provider with which the resource is written.
+    fn writer<'a>(&'a self, rules: &'a [Rule], resource: &StoredResource) -> Option<&'a Provider> {
+        match providers(rules, resource).first() {
+            identity @ (None | Some(Provider::Identity)) => self.cluster_key(resource).or(identity),
+            first => first,
+        }
+    }
+
     /// Polls the status of each KMS plugin that is due. Call this about once a second.
     pub async fn probe(&self) {
         probe(&self.rules.load_full()).await;
@@ -123,7 +152,7 @@ impl Encryption {
 
     /// Whether the resource has any provider other than `identity`.
     pub(crate) fn applies_to(&self, resource: &StoredResource) -> bool {
-        !matches!(providers(&self.rules.load(), resource), [Provider::Identity])
+        self.cluster_key(resource).is_some() || !matches!(providers(&self.rules.load(), resource), [Provider::Identity])
     }
 
     /// Subscribes to configuration changes.
@@ -134,7 +163,7 @@ impl Encryption {
     /// Transforms plaintext into the value to store at `key`.
     pub(crate) fn encrypt(&self, resource: &StoredResource, key: &[u8], plaintext: Bytes) -> Result<Bytes, Status> {
         let rules = self.rules.load();
-        let (prefix, ciphertext) = match providers(&rules, resource).first() {
+        let (prefix, ciphertext) = match self.writer(&rules, resource) {
             None | Some(Provider::Identity) => return Ok(plaintext),
             Some(Provider::Key { prefix, cipher }) => (prefix, cipher.encrypt(key, &plaintext).ok_or_else(|| TOO_LONG.to_owned())),
             Some(Provider::Kms { prefix, kms }) => (prefix, kms.encrypt(key, &plaintext)),
@@ -148,8 +177,11 @@ impl Encryption {
     /// # Errors
     /// If no provider of the resource can decrypt the value. The message names the missing key.
     pub async fn decrypt(&self, resource: &StoredResource, key: &[u8], stored: &Bytes) -> Result<Bytes, Status> {
-        let found =
-            providers(&self.rules.load(), resource).iter().find_map(|provider| Some((provider.strip_prefix(stored)?, provider.clone())));
+        let found = self
+            .cluster_key(resource)
+            .into_iter()
+            .chain(providers(&self.rules.load(), resource))
+            .find_map(|provider| Some((provider.strip_prefix(stored)?, provider.clone())));
         let decrypted = match found {
             Some((plaintext, Provider::Identity)) => return Ok(plaintext),
             Some((ciphertext, Provider::Key { cipher, .. })) => cipher.decrypt(key, &ciphertext).ok_or_else(|| WRONG_KEY.to_owned()),
@@ -168,7 +200,7 @@ impl Encryption {
 
     /// Whether a value was written with the provider and key that would be used now.
     pub(crate) fn is_current(&self, resource: &StoredResource, stored: &Bytes) -> bool {
-        providers(&self.rules.load(), resource).first().is_some_and(|first| match (first, first.strip_prefix(stored)) {
+        self.writer(&self.rules.load(), resource).is_some_and(|first| match (first, first.strip_prefix(stored)) {
             (Provider::Kms { kms, .. }, Some(ciphertext)) => kms.is_current(ciphertext),
             (_, part) => part.is_some(),
         })

@@ -25,7 +25,7 @@ mod write;
 
 pub use cache::{Batch, Change, ChangeKind, WatchCache, WatchEvent};
 pub use continue_token::ContinueToken;
-pub use encryption::Encryption;
+pub use encryption::{Encryption, cluster_key_name};
 pub use extra_ops::{ExtraOps, mod_revision_equals};
 pub use keys::{StoredResource, prefix_end};
 pub use list::{Freshness, ListOutcome, ListPage, ListQuery};

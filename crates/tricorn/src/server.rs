@@ -40,10 +40,12 @@ use leader::LeaderComponents;
 use services::Running;
 
 /// Runs a server until `stop` is cancelled or the store fails, then shuts it down gracefully.
-pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
+pub async fn run(mut config: Config, stop: CancellationToken) -> Result<()> {
+    config.api.encryption.default_to_restored(&config.join.data_dir).await?;
     let data_dir = &config.join.data_dir;
     let _lock = lock::acquire(data_dir)?;
     let _encryption_watch = AbortOnDropHandle::new(tokio::spawn(config.api.encryption.clone().watch()));
+    access::check_first_start(&config).await?;
     let listener = bind_api_port(&config).await?;
     let new_settings = || -> Result<_> {
         networks::check_settings(&config.settings)?;
@@ -51,6 +53,9 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
         Ok(config.settings.clone())
     };
     let Some(membership) = join_server(&config.join, &RocksDisk::at(data_dir), new_settings, &stop).await? else { return Ok(()) };
+    if let Some(key) = &membership.keys.secrets_key {
+        config.api.encryption.encryption.set_cluster_key(&key.0);
+    }
 
     let (api_url, names) = (
         https_url(config.vip.address.unwrap_or(config.advertise_address), config.api_port),

@@ -70,7 +70,7 @@ async fn a_person_gets_a_kubeconfig(server: &SingleServer, admin: &kube::Client)
     assert_eq!(issue(&own, "").await.ok().trim(), std::fs::read_to_string(&own).unwrap().trim());
     let flags = format!("--user alice --group a --group b --group c --ttl 8h --output-file {}", alices.display());
     let issued = issue(&own, &flags).await;
-    assert!(issued.err.contains("cannot be revoked") && issued.err.contains("no rights until"), "{}", issued.err);
+    assert!(issued.err.contains("tricorn certs revoke") && issued.err.contains("no rights until"), "{}", issued.err);
     issued.ok();
     assert_eq!(std::fs::metadata(&alices).unwrap().permissions().mode() & 0o777, 0o600);
 

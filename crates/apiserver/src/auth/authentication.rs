@@ -8,6 +8,7 @@ pub use configured::Authentication;
 pub use options::{AuthenticationOptions, OidcOptions};
 
 use super::IN_PROCESS_EXTRA;
+use super::revocation::REVOKED;
 use super::service_account::{Remarks, ServiceAccountTokens};
 use crate::http::websocket;
 use http::HeaderMap;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 use tricorn_meta::field::aggregate;
 use tricorn_meta::{Status, UserInfo};
-use tricorn_pki::JoinToken;
+use tricorn_pki::{CertificateId, JoinToken};
 
 const AUTHENTICATED: &str = "system:authenticated";
 const BAD_TOKEN: &str = "invalid bearer token";
@@ -46,11 +47,15 @@ pub(crate) fn split_service_account_name(name: &str) -> Option<(&str, &str)> {
 pub(crate) struct ClientCertificate {
     pub user: Arc<UserInfo>,
     pub until: SystemTime,
+    pub id: Arc<CertificateId>,
+    /// Whether it was revoked before the connection was made. A later revocation closes the connection.
+    pub is_revoked: bool,
 }
 
 impl ClientCertificate {
-    pub(crate) fn has_expired(&self) -> bool {
-        SystemTime::now() > self.until
+    /// Why it authenticates no request, if so. An expired certificate gets upstream's response, which has no reason.
+    pub(crate) fn refusal(&self) -> Option<&'static str> {
+        if self.is_revoked { Some(REVOKED) } else { (SystemTime::now() > self.until).then_some("") }
     }
 }
 
@@ -70,7 +75,8 @@ pub(crate) fn certificate_user(der: &[u8]) -> Result<ClientCertificate, Status> 
     if user.in_group(NODES) && tricorn_pki::was_requested(der) {
         user.extra.insert(UNJOINED_EXTRA.to_owned(), vec!["true".to_owned()]);
     }
-    Ok(ClientCertificate { user: Arc::new(user), until })
+    let id = Arc::new(CertificateId::from_der(der).map_err(unreadable)?);
+    Ok(ClientCertificate { user: Arc::new(user), until, id, is_revoked: false })
 }
 
 /// Authenticates requests and tokens.
@@ -117,7 +123,7 @@ impl Authenticator {
     ) -> Result<Option<Arc<UserInfo>>, Status> {
         let protocol_token = websocket::take_token(headers);
         if let Some(certified) = certificate {
-            return if certified.has_expired() { Err(Status::unauthorized("")) } else { Ok(Some(certified.user)) };
+            return certified.refusal().map_or(Ok(Some(certified.user)), |why| Err(Status::unauthorized(why)));
         }
         let protocol_token = protocol_token?;
         if let Some(token) = bearer(headers).or(protocol_token.as_deref()) {

@@ -1,7 +1,7 @@
 //! The API server's configuration.
 
 use crate::audit::Audit;
-use crate::auth::{Authentication, Authorizers, TokenAuthenticator};
+use crate::auth::{Authentication, Authorizers, RevokedCertificates, TokenAuthenticator};
 use crate::filters::cors::AllowedOrigin;
 use crate::handlers::RuntimeConfig;
 use ipnet::IpNet;
@@ -64,6 +64,8 @@ pub struct ApiServerConfig {
     pub tokens: TokenOptions,
     /// Authenticates other bearer tokens, such as join tokens.
     pub token_authenticator: Option<Arc<dyn TokenAuthenticator>>,
+    /// The client certificates that are refused.
+    pub revoked_certificates: Arc<RevokedCertificates>,
     /// The client certificate and CA for connections to kubelets. Without it, logs, exec, attach and port-forward fail.
     pub kubelet_tls: Option<Arc<rustls::ClientConfig>>,
     /// The client certificate and CAs for extension API servers.
@@ -129,6 +131,7 @@ impl ApiServerConfig {
             issuer,
             tokens: TokenOptions { max_expiration: None, extend_expiration: true, bootstrap_tokens: true },
             token_authenticator: None,
+            revoked_certificates: Arc::default(),
             kubelet_tls: None,
             front_proxy: None,
             extra_routes: axum::Router::new(),

@@ -3,6 +3,7 @@
 use super::chain::Caller;
 use super::{ApiServer, Server, chain};
 use crate::auth::authentication::{self, ClientCertificate};
+use crate::auth::revocation::RevocableStream;
 use crate::http::connection::{PING_INTERVAL, PING_TIMEOUT, PermitStream, accept, serve_http};
 use axum::body::Body;
 use http::{Request, Version};
@@ -94,7 +95,7 @@ async fn connection(
     // The server sends no session tickets, so no data acknowledges the end of the handshake. A client with Nagle's algorithm on, such as
     // kube-rs, would hold its first request until the delayed ACK, 40 ms later.
     let _ = stream.get_ref().0.set_quickack(true);
-    let user = match client(&stream) {
+    let mut user = match client(&stream) {
         Ok(user) => user,
         Err(error) => {
             tracing::debug!(%peer, %error, "the client certificate has no usable subject");
@@ -102,7 +103,13 @@ async fn connection(
         }
     };
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
-    let stream = PermitStream::new(stream, permit);
+    let admitted = user.as_mut().and_then(|certificate| {
+        let admitted = api.server.config.revoked_certificates.admit(certificate.id.clone());
+        // The connection stays open for one request, so that the client learns the reason.
+        certificate.is_revoked = admitted.is_none();
+        admitted
+    });
+    let stream = PermitStream::new(RevocableStream::new(stream, admitted), permit);
     // Coalesce writes, so that the events of many watches share a system call. Not for HTTP/1: an upgrade takes over the connection, and
     // nothing would flush the buffer then.
     if is_http2 {
@@ -126,11 +133,14 @@ where
         let chance = server.config.goaway_chance;
         let is_sampled = chance > 0.0 && request.version() == Version::HTTP_2 && rand::random::<f64>() < chance;
         // A client can present a renewed certificate only on a new connection.
-        if is_sampled || user.as_ref().is_some_and(ClientCertificate::has_expired) {
+        if is_sampled || user.as_ref().and_then(ClientCertificate::refusal).is_some() {
             go_away.cancel();
         }
         if request.uri().path().starts_with(chain::EXTRA_ROUTES_PREFIX) {
             request.extensions_mut().insert(peer);
+            if let Some(certificate) = &user {
+                request.extensions_mut().insert(certificate.id.clone());
+            }
         }
         chain::handle(server.clone(), request, Caller::Remote { peer: peer.ip(), certificate: user.clone() })
     };

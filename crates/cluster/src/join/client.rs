@@ -21,8 +21,11 @@ use tricorn_pki::{JoinToken, sha256_hex};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(300), Duration::from_secs(10));
+/// How long a server that has accepted a connection gets to show that it is a Tricorn API.
+const PROBE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const DEFAULT_API_PORT: u16 = 6443;
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
+const AUTHORITY_PATH: &str = "/tricorn/v1/authority";
 
 /// An HTTPS client for one server.
 struct JoinClient {
@@ -47,7 +50,7 @@ impl JoinClient {
         let server = server_uri(url)?;
         // Used for this one request, whose response is checked against the hash in the token.
         let unverified = Self { server: server.clone(), tls: Arc::new(tricorn_pki::unverified_client_config()?), bearer: None };
-        let authority_pem = String::from_utf8(unverified.send(Method::GET, "/tricorn/v1/authority", None).await?.to_vec())
+        let authority_pem = String::from_utf8(unverified.send(Method::GET, AUTHORITY_PATH, None).await?.to_vec())
             .with_context(|| format!("read the certificate authority of {url}"))?;
         token.check_authority(&authority_hash(&authority_pem)?).with_context(|| format!("join through {url}"))?;
         let tls = Arc::new(tricorn_pki::client_config(&authority_pem, None, &["http/1.1"])?);
@@ -62,20 +65,29 @@ impl JoinClient {
 
     async fn send(&self, method: Method, path: &str, body: Option<Vec<u8>>) -> Result<Bytes> {
         let operation = format!("{method} {path} at {}", self.server);
-        match tokio::time::timeout(REQUEST_TIMEOUT, self.exchange(method, path, body)).await {
+        let exchange = async { self.exchange_on(self.dial(CONNECT_TIMEOUT).await?, method, path, body).await };
+        match tokio::time::timeout(REQUEST_TIMEOUT, exchange).await {
             Ok(response) => response.context(operation),
             Err(_) => Err(anyhow!("{operation}: no response within {} s", REQUEST_TIMEOUT.as_secs())),
         }
     }
 
-    async fn exchange(&self, method: Method, path: &str, body: Option<Vec<u8>>) -> Result<Bytes> {
-        let host = self.server.host().unwrap_or_default();
-        let port = self.server.port_u16().unwrap_or(DEFAULT_API_PORT);
-        let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect((host.trim_matches(['[', ']']), port)))
+    fn host_and_port(&self) -> (&str, u16) {
+        (self.server.host().unwrap_or_default(), self.server.port_u16().unwrap_or(DEFAULT_API_PORT))
+    }
+
+    async fn dial(&self, timeout: Duration) -> Result<TcpStream> {
+        let (host, port) = self.host_and_port();
+        let stream = tokio::time::timeout(timeout, TcpStream::connect((host.trim_matches(['[', ']']), port)))
             .await
-            .map_err(|_| anyhow!("connecting took longer than {} s", CONNECT_TIMEOUT.as_secs()))?
+            .map_err(|_| anyhow!("connecting took longer than {} s", timeout.as_secs()))?
             .context("connect")?;
         stream.set_nodelay(true)?;
+        Ok(stream)
+    }
+
+    async fn exchange_on(&self, stream: TcpStream, method: Method, path: &str, body: Option<Vec<u8>>) -> Result<Bytes> {
+        let (host, port) = self.host_and_port();
         let name = tricorn_client::server_name(&self.server).context("read the server's name")?;
         let stream = TlsConnector::from(self.tls.clone()).connect(name, stream).await.context("TLS handshake")?;
         let mut request = Request::builder().method(method).uri(path).header(header::HOST, format!("{host}:{port}"));
@@ -130,11 +142,22 @@ pub async fn join<B: Serialize, A: DeserializeOwned>(
     };
     let joined = stop.run_until_cancelled(try_all.retry(RETRY_BACKOFF.delays()).when(|error| !is_fatal(error))).await;
     joined.transpose().map_err(|error| match error.downcast_ref::<ErrorResponse>() {
-        Some(refused) if refused.code == StatusCode::UNAUTHORIZED => {
-            error.context("the join token is unknown, has expired or was deleted: create another with `tricorn token create`")
-        }
+        Some(refused) if refused.code == StatusCode::UNAUTHORIZED => error.context(format!(
+            "the join token is unknown, has expired or was deleted (those in the first server's token/ last 24 hours): run `tricorn token \
+             create --role {}` on a server, and start again with the new token",
+            token.role.as_str()
+        )),
         _ => error.context("join the cluster"),
     })
+}
+
+/// Whether a Tricorn API answers at `server`. A host that accepts no connection within `connect_timeout` counts as absent.
+pub(super) async fn is_tricorn_api(server: Uri, connect_timeout: Duration) -> bool {
+    let Ok(tls) = tricorn_pki::unverified_client_config() else { return false };
+    let client = JoinClient { server, tls: Arc::new(tls), bearer: None };
+    let Ok(stream) = client.dial(connect_timeout).await else { return false };
+    let response = tokio::time::timeout(PROBE_RESPONSE_TIMEOUT, client.exchange_on(stream, Method::GET, AUTHORITY_PATH, None)).await;
+    matches!(response, Ok(Ok(body)) if tricorn_pki::certificate_info(&String::from_utf8_lossy(&body)).is_ok())
 }
 
 fn is_fatal(error: &anyhow::Error) -> bool {

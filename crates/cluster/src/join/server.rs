@@ -1,13 +1,17 @@
 //! A server's membership. [`join_server`] runs before the store opens and decides between restarting, joining and creating a cluster;
 //! [`ServerMembership::complete`] runs after it.
 
+mod first_start;
+
+pub use first_start::FirstStart;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use tokio_util::sync::CancellationToken;
-use tricorn_pki::Role;
+use tricorn_pki::{Role, SymmetricKey};
 use tricorn_store::{Bootstrap, Disk, Store};
 
 use super::TokenSource;
@@ -15,6 +19,8 @@ use super::client::join;
 use crate::backup::revision_bump;
 use crate::keys::ClusterKeys;
 use crate::protocol::{JoinServerRequest, JoinServerResponse, NetworkSettings};
+use crate::revocation::Revocations;
+use crate::secrets_key;
 use crate::server_file::{ForceNewCluster, REJOIN_ADVICE, RESTORE_ADVICE, ServerFile};
 use crate::tokens::JoinTokens;
 
@@ -45,6 +51,14 @@ pub struct ServerJoinConfig {
     pub force_new_cluster: bool,
 }
 
+impl ServerJoinConfig {
+    /// Whether a server with an empty data directory joins. With `--cluster-init` too it does so only if it has a token, since that shows
+    /// that the cluster exists.
+    fn joins(&self) -> bool {
+        !self.servers.is_empty() && (!self.cluster_init || self.token.is_given())
+    }
+}
+
 /// The cluster that a server belongs to, and how its store must start.
 pub struct ServerMembership {
     /// The cluster's private keys.
@@ -55,6 +69,8 @@ pub struct ServerMembership {
     pub bootstrap: Bootstrap,
     /// Whether the store must drop all other members. Also set when an interrupted `--force-new-cluster` has to be completed.
     pub force_new_cluster: bool,
+    /// The revoked certificates. [`Self::complete`] loads them.
+    pub revocations: Arc<Revocations>,
     is_first_start: bool,
     is_founder: bool,
 }
@@ -74,7 +90,7 @@ pub async fn join_server(
     if config.force_new_cluster {
         bail!("--force-new-cluster: {} has no server.json: put it back, or start without the flag", config.data_dir.display());
     }
-    if config.servers.is_empty() { create_cluster(config, new_settings).map(Some) } else { join_existing(config, disk, stop).await }
+    if config.joins() { join_existing(config, disk, stop).await } else { create_cluster(config, new_settings).map(Some) }
 }
 
 /// Checks that `server.json`, the keys and the store all belong to this server and to one cluster.
@@ -106,6 +122,7 @@ fn restart(config: &ServerJoinConfig, disk: &dyn Disk, mut file: ServerFile) -> 
         keys: Arc::new(keys),
         bootstrap: if file.founder { Bootstrap::Alone } else { Bootstrap::Join { peers: Vec::new() } },
         force_new_cluster: file.forcing.is_some(),
+        revocations: Arc::default(),
         is_first_start: false,
         is_founder: file.founder,
         settings: file.settings,
@@ -160,6 +177,12 @@ fn create_cluster(config: &ServerJoinConfig, new_settings: impl FnOnce() -> Resu
     }
     let settings = new_settings()?;
     let keys = match ClusterKeys::load(&pki)? {
+        // The operator supplied the certificate authorities.
+        Some(mut keys) if keys.secrets_key.is_none() && !has_store => {
+            keys.secrets_key = Some(SymmetricKey::create());
+            keys.save(&pki)?;
+            keys
+        }
         Some(keys) => keys,
         None => {
             let keys = ClusterKeys::create()?;
@@ -173,7 +196,15 @@ fn create_cluster(config: &ServerJoinConfig, new_settings: impl FnOnce() -> Resu
 impl ServerMembership {
     fn first_start(keys: ClusterKeys, settings: NetworkSettings, bootstrap: Bootstrap) -> Self {
         let is_founder = matches!(bootstrap, Bootstrap::Alone);
-        Self { keys: Arc::new(keys), settings, bootstrap, force_new_cluster: false, is_first_start: true, is_founder }
+        Self {
+            keys: Arc::new(keys),
+            settings,
+            bootstrap,
+            force_new_cluster: false,
+            revocations: Arc::default(),
+            is_first_start: true,
+            is_founder,
+        }
     }
 
     /// Records the membership once `store` is open, and waits until the server can serve. Returns `false` if `stop` is cancelled or the
@@ -198,10 +229,18 @@ impl ServerMembership {
         if let Err(error) = correct_peer_url(store, config.peer_url.clone()).await {
             tracing::warn!(%error, "failed to update this server's peer URL; joining servers may not reach it");
         }
+        tokio::select! {
+            () = stop.cancelled() => return Ok(false),
+            _ = store.failure() => return Ok(false),
+            () = self.revocations.load(store) => {}
+        }
+        secrets_key::check(store, self.keys.secrets_key.as_ref(), &config.data_dir.join("pki")).await?;
         if self.is_founder {
             self.write_founder_files(&config.data_dir, store).await;
         }
         if self.is_first_start {
+            // It usually does not exist, and means nothing once there is a server.json.
+            let _ = std::fs::remove_file(config.data_dir.join(first_start::EVIDENCE_FILE));
             tracing::info!(server = config.name, cluster = format!("{:x}", store.cluster_id()), "this server is part of the cluster");
         }
         Ok(true)

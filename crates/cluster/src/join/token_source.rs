@@ -25,10 +25,15 @@ impl TokenSource {
     pub(super) fn read(&self) -> Result<JoinToken> {
         let text = match (&self.token, &self.file) {
             (Some(token), _) => token.clone(),
-            (None, Some(file)) => std::fs::read_to_string(file).with_context(|| format!("read the join token {}", file.display()))?,
+            (None, Some(file)) => crate::text_file::read(file).with_context(|| format!("read the join token {}", file.display()))?,
             (None, None) => bail!("no join token: create one with `tricorn token create`, and pass it with --token or --token-file"),
         };
         Ok(text.parse::<JoinToken>()?)
+    }
+
+    /// Whether there is a token, valid or not. The first server's configuration may name a file that does not exist yet.
+    pub(super) fn is_given(&self) -> bool {
+        self.token.is_some() || self.file.as_ref().is_some_and(|file| file.exists())
     }
 
     /// Refuses a data directory whose CA is not the one in the token. Passes if there is no token to compare with.

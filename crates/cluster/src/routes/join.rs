@@ -145,6 +145,11 @@ fn check_claim(claim: Claim, name: &str) -> Result<(), ApiError> {
                 node_names::RESERVATION_SECONDS
             ),
         )),
+        Claim::Revoked => Err(ApiError(
+            StatusCode::FORBIDDEN,
+            "this worker's keys have been revoked: to join as a new worker, delete its pki/ directory and start it with a join token"
+                .into(),
+        )),
         Claim::Taken => Err(ApiError(
             StatusCode::CONFLICT,
             format!(

@@ -42,6 +42,7 @@ pub(super) fn route_state(store: &Store, keys: &Arc<ClusterKeys>, dir: &std::pat
         encryption: Encryption::default(),
         certificates: Arc::new(ServerCertificates::issue(keys.clone(), dir, "https://10.0.0.11:6443".into(), names).unwrap()),
         tokens: JoinTokens::new(store.clone(), keys.ca.hash()),
+        revocations: Arc::default(),
         settings,
         disabled: Vec::new(),
         data_dir: dir.to_owned(),

@@ -63,4 +63,40 @@ mod tests {
         state.store.shutdown().await.unwrap();
         assert_eq!(is_good(&good).await, Err(503));
     }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_first_tokens_expire_and_only_a_restore_replaces_them() {
+        let (state, dir) = (test_state().await, tempfile::tempdir().unwrap());
+        let start = async || {
+            state.tokens.write_initial(dir.path()).await.unwrap();
+            state.tokens.list().await.unwrap()
+        };
+        let lifetimes = |tokens: &[TokenInfo]| tokens.iter().map(|token| token.expires.map(|end| end - token.created)).collect::<Vec<_>>();
+
+        // An earlier release wrote permanent tokens.
+        std::fs::create_dir(dir.path().join("token")).unwrap();
+        for role in [Role::Server, Role::Agent] {
+            let (token, _) = state.tokens.create(role, "", None).await.unwrap();
+            std::fs::write(dir.path().join("token").join(role.as_str()), token.to_string()).unwrap();
+        }
+        let delete_all = async |tokens: Vec<TokenInfo>| {
+            for token in tokens {
+                state.tokens.delete(&token.id).await.unwrap();
+            }
+        };
+        assert_eq!(lifetimes(&start().await), [None, None]);
+        delete_all(start().await).await;
+        assert!(start().await.is_empty());
+
+        std::fs::remove_dir_all(dir.path().join("token")).unwrap();
+        assert_eq!(lifetimes(&start().await), [Some(86_400); 2]);
+        delete_all(start().await).await;
+        std::fs::remove_file(dir.path().join("token/agent")).unwrap();
+        assert!(start().await.is_empty());
+
+        let (key, value) = ("/tricorn/initial-tokens".into(), "the id before a restore".into());
+        state.store.put(tricorn_proto::etcdserverpb::PutRequest { key, value, ..Default::default() }, None).await.unwrap();
+        assert_eq!(lifetimes(&start().await), [Some(86_400); 2]);
+        state.store.shutdown().await.unwrap();
+    }
 }

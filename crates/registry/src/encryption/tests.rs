@@ -126,6 +126,35 @@ async fn the_first_matching_rule_applies() {
 }
 
 #[tokio::test]
+async fn the_cluster_key_always_decrypts_secrets_and_takes_the_place_of_identity() {
+    let (secrets, cluster_key) = (StoredResource::builtin("", "secrets", true), [7; 32]);
+    let (own, identity) = (format!("k8s:enc:secretbox:v1:{}:", cluster_key_name(&cluster_key)), json!({"identity": {}}));
+    let unconfigured = Encryption::default();
+    unconfigured.set_cluster_key(&cluster_key);
+    let earlier = unconfigured.encrypt(&secrets, b"key", "{}".into()).unwrap();
+    assert!(earlier.starts_with(own.as_bytes()) && !unconfigured.is_current(&secrets, &"{}".into()));
+    assert_eq!(unconfigured.decrypt(&secrets, b"key", &"{}".into()).await.unwrap(), "{}");
+    assert!(!unconfigured.applies_to(&StoredResource::builtin("sea.example", "secrets", true)));
+    for (text, prefix) in [
+        (file(&json!([{"resources": ["configmaps"], "providers": [key("aesgcm", "a")]}])), own.as_str()),
+        (of_secrets(&[identity, key("aesgcm", "a")]), own.as_str()),
+        (of_secrets(&[key("aesgcm", "a")]), "k8s:enc:aesgcm:v1:a:"),
+    ] {
+        let encryption = Encryption::default();
+        encryption.configure(&text).await.unwrap();
+        encryption.set_cluster_key(&cluster_key);
+        assert!(encryption.encrypt(&secrets, b"key", "{}".into()).unwrap().starts_with(prefix.as_bytes()), "{text}");
+        assert_eq!(encryption.decrypt(&secrets, b"key", &earlier).await.unwrap(), "{}");
+        assert_eq!(encryption.is_current(&secrets, &earlier), prefix == own);
+    }
+    // The documented way to read the values with kube-apiserver.
+    let secret = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, cluster_key);
+    let (explicit, keys) = (Encryption::default(), json!([{"name": cluster_key_name(&cluster_key), "secret": secret}]));
+    explicit.configure(&of_secrets(&[json!({"secretbox": {"keys": keys}})])).await.unwrap();
+    assert_eq!(explicit.decrypt(&secrets, b"key", &earlier).await.unwrap(), "{}");
+}
+
+#[tokio::test]
 async fn a_missing_plugin_fails_writes_and_reloads_but_not_startup() {
     let absent = of_secrets(&[json!({"kms": {"apiVersion": "v2", "name": "vault", "endpoint": "unix:///nowhere/kms.sock"}})]);
     let (encryption, secrets) = (Encryption::default(), StoredResource::builtin("", "secrets", true));

@@ -1,5 +1,7 @@
 //! `tricorn certs`.
 
+mod revoke;
+
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -40,6 +42,7 @@ enum Action {
         #[command(flatten)]
         cluster: KubeconfigArgs,
     },
+    Revoke(revoke::Args),
 }
 
 impl Args {
@@ -48,6 +51,7 @@ impl Args {
     pub async fn run(self) -> Result<()> {
         match self.action {
             Action::Check { data_dir } => print!("{}", check(&data_dir.join("pki"))?),
+            Action::Revoke(revoke) => revoke.run().await?,
             Action::Rotate { servers, cluster } => {
                 let admin = cluster.admin().await?;
                 let servers = if servers.is_empty() { server_names(&admin).await? } else { servers };

@@ -12,12 +12,11 @@ use serde_json::{Map, Value, json};
 use tricorn_meta::Timestamp;
 use tricorn_pki::{Identity, Subject, certificate_info};
 
-use super::token::parse_ttl;
 use crate::admin::KubeconfigArgs;
-use crate::yaml;
+use crate::{units, yaml};
 
 /// The lifetimes that the cluster's signer grants.
-const TTL_SECONDS: std::ops::RangeInclusive<i32> = 600..=365 * 24 * 3600;
+const TTL_SECONDS: std::ops::RangeInclusive<u64> = 600..=365 * 24 * 3600;
 
 /// Print the administrator's kubeconfig, or issue one for another user
 ///
@@ -39,8 +38,8 @@ pub struct Args {
     /// A group of the user; may be repeated
     #[arg(long = "group", value_name = "GROUP", requires = "user", value_parser = parse_group)]
     groups: Vec<String>,
-    /// Lifetime of the user's certificate, from 10m to 365d. It cannot be revoked
-    #[arg(long = "ttl", value_name = "TIME", requires = "user", default_value = "24h", value_parser = parse_lifetime)]
+    /// Lifetime of the user's certificate, from 10m to 365d
+    #[arg(long = "ttl", value_name = "TIME", requires = "user", default_value = "24h", value_parser = units::seconds::<i32>(TTL_SECONDS))]
     user_ttl: i32,
     /// Write to this new file, with mode 0600, instead of standard output
     #[arg(long, value_name = "FILE")]
@@ -50,12 +49,10 @@ pub struct Args {
 impl Args {
     /// Prints or writes the kubeconfig.
     pub async fn run(self) -> Result<()> {
-        if let Some(output) = self.output_file.as_ref().filter(|output| output.symlink_metadata().is_ok()) {
-            bail!("{} exists: delete it, or give another --output-file", output.display());
-        }
+        self.output_file.as_deref().map(check_new_file).transpose()?;
         let path = self.cluster.path()?;
         let reading = || format!("read {}", path.display());
-        let text = std::fs::read_to_string(&path).with_context(reading)?;
+        let text = self.cluster.text()?;
         if self.user.is_none() && self.server.is_none() {
             return self.write(&text);
         }
@@ -75,7 +72,7 @@ impl Args {
         let expiry = Timestamp::from(certificate_info(&identity.certificate_pem)?.not_after);
         self.write(&yaml::to_string(&user_config(name, cluster, user, identity))?)?;
         eprintln!(
-            "Issued a certificate for {user}, valid until {expiry}. Certificates cannot be revoked: to end access earlier, delete the bindings.\n\
+            "Issued a certificate for {user}, valid until {expiry}. `tricorn certs revoke` ends it earlier.\n\
              The user has no rights until a role is bound to them or to one of their groups, for example:\n  \
              kubectl create rolebinding NAME --namespace default --clusterrole edit --user '{}'",
             user.replace('\'', r"'\''")
@@ -94,6 +91,23 @@ impl Args {
         }
         stdout.write_all(text.as_bytes()).context("write to standard output")
     }
+}
+
+/// Refuses an `--output-file` that exists.
+pub(super) fn check_new_file(output: &Path) -> Result<()> {
+    if output.symlink_metadata().is_ok() {
+        bail!("{} exists: delete it, or give another --output-file", output.display());
+    }
+    Ok(())
+}
+
+/// A kubeconfig for the current cluster of `source`, with other credentials.
+pub(super) fn with_identity(source: &KubeconfigArgs, user: &str, identity: Identity) -> Result<String> {
+    let path = &source.path()?;
+    let reading = || format!("read {}", path.display());
+    let config = Value::from(yaml::mapping(&source.text()?).with_context(reading)?);
+    let (name, cluster) = current_cluster(&config, path).with_context(reading)?;
+    yaml::to_string(&user_config(name, cluster, user, identity))
 }
 
 /// The name and the connection settings of the current context's cluster. A CA file is inlined, since the result is for another machine.
@@ -126,7 +140,7 @@ fn user_config(cluster_name: &str, cluster: Map<String, Value>, user: &str, iden
     })
 }
 
-fn parse_name(text: &str) -> Result<String, String> {
+pub(super) fn parse_name(text: &str) -> Result<String, String> {
     if text.is_empty() || text.trim() != text || text.contains(char::is_control) {
         return Err("must not be empty, contain control characters, or begin or end with a space".to_owned());
     }
@@ -135,14 +149,9 @@ fn parse_name(text: &str) -> Result<String, String> {
 
 fn parse_group(text: &str) -> Result<String, String> {
     if text == "system:masters" {
-        return Err("the rights of this group could never be taken back: bind the ClusterRole cluster-admin to the user instead".to_owned());
+        return Err("no binding limits the rights of this group: bind the ClusterRole cluster-admin to the user instead".to_owned());
     }
     parse_name(text)
-}
-
-fn parse_lifetime(text: &str) -> Result<i32, String> {
-    let seconds = i32::try_from(parse_ttl(text)?).ok().filter(|seconds| TTL_SECONDS.contains(seconds));
-    seconds.ok_or_else(|| "must be between 10m and 365d".to_owned())
 }
 
 #[cfg(test)]
@@ -169,13 +178,5 @@ mod tests {
         );
         config["current-context"] = Value::Null;
         assert_eq!(current_cluster(&config, &path).unwrap_err().to_string(), "it has no current context");
-    }
-
-    #[test]
-    fn a_lifetime_that_the_signer_would_change_is_refused() {
-        assert_eq!(["10m", "8h", "365d"].map(|text| parse_lifetime(text).unwrap()), [600, 28_800, 31_536_000]);
-        for text in ["0", "9m", "366d", "99999d", "soon"] {
-            assert!(parse_lifetime(text).is_err(), "{text}");
-        }
     }
 }

@@ -7,6 +7,7 @@ use tricorn_cluster::protocol::{CreateTokenRequest, CreateTokenResponse, TokenIn
 
 use super::table::columns;
 use crate::admin::KubeconfigArgs;
+use crate::units;
 
 /// Manage the tokens with which servers and workers join the cluster
 #[derive(clap::Args)]
@@ -29,7 +30,7 @@ enum Action {
         #[arg(long, default_value = "agent", value_parser = ["agent", "server"])]
         role: String,
         /// Lifetime, such as 30m, 24h or 7d; 0 for no expiry
-        #[arg(long, default_value = "24h", value_parser = parse_ttl)]
+        #[arg(long, value_name = "TIME", default_value = "24h", value_parser = units::seconds::<i64>(..))]
         ttl: i64,
         /// A note about its purpose
         #[arg(long, default_value = "")]
@@ -70,7 +71,7 @@ impl Args {
                 let tokens: Vec<TokenInfo> = admin.get("/tokens").await?;
                 match output {
                     Some(_) => println!("{}", serde_json::to_string(&tokens)?),
-                    None => print!("{}", table(&tokens)),
+                    None => print!("{}", table(&tokens, jiff::Timestamp::now().as_second())),
                 }
             }
             Action::Delete { ids } => {
@@ -84,10 +85,10 @@ impl Args {
     }
 }
 
-fn table(tokens: &[TokenInfo]) -> String {
+fn table(tokens: &[TokenInfo], now: i64) -> String {
     let mut rows = vec![["ID", "ROLE", "CREATED", "EXPIRES", "DESCRIPTION"].map(str::to_owned)];
     rows.extend(tokens.iter().map(|token| {
-        let expires = token.expires.map_or("never".to_owned(), format_time);
+        let expires = token.expires.map_or("never".to_owned(), |end| if end > now { format_time(end) } else { "expired".to_owned() });
         [token.id.clone(), token.role.clone(), format_time(token.created), expires, token.description.clone()]
     }));
     columns(&rows)
@@ -96,37 +97,4 @@ fn table(tokens: &[TokenInfo]) -> String {
 /// Formats Unix seconds as RFC 3339.
 fn format_time(seconds: i64) -> String {
     jiff::Timestamp::from_second(seconds).map_or_else(|_| seconds.to_string(), |time| time.to_string())
-}
-
-/// `90`, `90s`, `30m`, `24h`, `7d` as seconds.
-pub(super) fn parse_ttl(text: &str) -> Result<i64, String> {
-    let invalid = || format!("{text:?}: expected a duration such as 30m, 24h or 7d");
-    let (number, unit) = match text.find(|letter: char| !letter.is_ascii_digit()) {
-        Some(at) => text.split_at(at),
-        None => (text, "s"),
-    };
-    let number: i64 = number.parse().map_err(|_| invalid())?;
-    let seconds = match unit {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3600,
-        "d" => 86_400,
-        _ => return Err(invalid()),
-    };
-    number.checked_mul(seconds).ok_or_else(invalid)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lifetimes_are_parsed_and_validated() {
-        for (text, seconds) in [("90", Ok(90)), ("30m", Ok(1800)), ("24h", Ok(86_400)), ("7d", Ok(604_800)), ("0", Ok(0))] {
-            assert_eq!(parse_ttl(text), seconds);
-        }
-        for text in ["", "h", "1w", "-1h", "99999999999999999999d"] {
-            assert!(parse_ttl(text).is_err(), "{text}");
-        }
-    }
 }

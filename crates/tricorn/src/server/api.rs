@@ -74,6 +74,7 @@ pub fn api_config(
     api.reserve_cluster_dns = !config.disabled.contains(&Addon::Dns);
     api.resource_metrics = !config.disabled.contains(&Addon::Metrics);
     api.token_authenticator = Some(Arc::new(tokens.clone()));
+    api.revoked_certificates = membership.revocations.certificates.clone();
     api.kubelet_tls = Some(Arc::new(kubelet_tls));
     api.front_proxy = Some(certificates.front_proxy());
     api.extra_routes = router(RouteState {
@@ -83,6 +84,7 @@ pub fn api_config(
         encryption: config.api.encryption.encryption.clone(),
         certificates: certificates.clone(),
         tokens,
+        revocations: membership.revocations.clone(),
         settings: settings.clone(),
         disabled: config.disabled.clone(),
         data_dir: config.join.data_dir.clone(),

@@ -1,10 +1,11 @@
 //! Loads the file of `--encryption-provider-config` and reloads it when it changes, so that keys rotate without a restart.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use tricorn_cluster::backup::ENCRYPTION_CONFIG_FILE;
 use tricorn_registry::Encryption;
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,11 +21,26 @@ pub struct EncryptionFile {
 }
 
 impl EncryptionFile {
-    /// Without a file nothing is encrypted.
+    /// Without a file, only the cluster's own key for Secrets applies.
     pub async fn read(path: Option<PathBuf>) -> Result<Self> {
         let mut file = Self { path, ..Self::default() };
         file.reload().await?;
         Ok(file)
+    }
+
+    /// Without the flag, uses the file that `tricorn restore` has put into the data directory, if there is one.
+    pub(super) async fn default_to_restored(&mut self, data_dir: &Path) -> Result<()> {
+        let restored = data_dir.join(ENCRYPTION_CONFIG_FILE);
+        if self.path.is_none() && restored.exists() {
+            self.path = Some(restored);
+            self.reload().await?;
+        }
+        Ok(())
+    }
+
+    /// The file that is in use.
+    pub fn path(&self) -> Option<&Path> {
+        self.path.as_deref()
     }
 
     async fn reload(&mut self) -> Result<()> {

@@ -29,7 +29,8 @@ async fn word(request: Request<Body>) -> Response<Body> {
 }
 
 fn admin(until: SystemTime) -> ClientCertificate {
-    ClientCertificate { user: Arc::new(tricorn_meta::UserInfo::new("admin", ["system:masters"])), until }
+    let id = Arc::new(tricorn_pki::CertificateId { user: "admin".into(), key: String::new(), issued: 0 });
+    ClientCertificate { user: Arc::new(tricorn_meta::UserInfo::new("admin", ["system:masters"])), until, id, is_revoked: false }
 }
 
 /// Whether the time since `began`, less `worked`, is an idle timeout.

@@ -7,9 +7,9 @@ use anyhow::{Result, bail};
 use tricorn_apiserver::{
     AllowedOrigin, ApiServerConfig, Audit, AuditLog, AuditMode, AuditWebhook, PluginSelection, Rotation, RuntimeConfig,
 };
-use tricorn_meta::time::parse_duration;
 
 use crate::server::{ApiSettings, EncryptionFile};
+use crate::units;
 
 /// kube-apiserver's limit. A higher value would keep clients busy reconnecting.
 const MAX_GOAWAY_CHANCE: f64 = 0.02;
@@ -18,7 +18,7 @@ const MAX_GOAWAY_CHANCE: f64 = 0.02;
 #[command(next_help_heading = "API server options")]
 pub struct Flags {
     /// EncryptionConfiguration file: which resources are encrypted at rest, and with which keys. Must be the same on all servers; changes
-    /// take effect within seconds
+    /// take effect within seconds [default: Secrets are encrypted with pki/secrets.key, if the cluster has that key]
     #[arg(long, env = "TRICORN_ENCRYPTION_PROVIDER_CONFIG", value_name = "FILE")]
     encryption_provider_config: Option<PathBuf>,
     /// Audit Policy file: which requests are logged, and in how much detail
@@ -31,7 +31,7 @@ pub struct Flags {
     #[arg(long, env = "TRICORN_AUDIT_LOG_MODE", value_name = "MODE", default_value = "blocking")]
     audit_log_mode: AuditMode,
     /// Size in MiB at which the audit log is rotated; 0 disables rotation
-    #[arg(long, env = "TRICORN_AUDIT_LOG_MAXSIZE", value_name = "MIB", default_value_t = 100)]
+    #[arg(long, env = "TRICORN_AUDIT_LOG_MAXSIZE", value_name = "MIB", default_value_t = 100, value_parser = units::mebibytes::<u32>(..))]
     audit_log_maxsize: u32,
     /// Number of rotated audit logs to keep; 0 keeps all
     #[arg(long, env = "TRICORN_AUDIT_LOG_MAXBACKUP", value_name = "FILES", default_value_t = 100)]
@@ -46,7 +46,7 @@ pub struct Flags {
     #[arg(long, env = "TRICORN_AUDIT_WEBHOOK_MODE", value_name = "MODE", default_value = "batch")]
     audit_webhook_mode: AuditMode,
     /// Delay before the first retry of a failed audit webhook request
-    #[arg(long, env = "TRICORN_AUDIT_WEBHOOK_INITIAL_BACKOFF", value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    #[arg(long, env = "TRICORN_AUDIT_WEBHOOK_INITIAL_BACKOFF", value_name = "TIME", default_value = "10s", value_parser = units::duration)]
     audit_webhook_initial_backoff: Duration,
     /// Enable API Priority and Fairness, which divides the sum of the two in-flight limits among priority levels. If false, requests above
     /// a limit are rejected
