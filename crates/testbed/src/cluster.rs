@@ -8,7 +8,7 @@ mod preflight;
 mod status;
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ use crate::hosts::control;
 use crate::hosts::host;
 use crate::hosts::{Hosts, HostsConfig};
 use crate::network::Network;
-use crate::network::client::CLIENT;
+use crate::network::client::{self, CLIENT};
 use crate::network::dialer::Dialer;
 use crate::network::layout::Layout;
 use crate::progress::Progress;
@@ -47,6 +47,10 @@ pub struct ClusterConfig {
     pub servers: u8,
     /// How many workers: 0 to 9.
     pub workers: u8,
+    /// Whether the servers run pods too, with `--worker`. They then also get `agent_args`.
+    pub server_workers: bool,
+    /// Whether the servers have `--vip`, with the address [`Cluster::vip`].
+    pub vip: bool,
     /// Whether hosts are namespaces or processes on loopback.
     pub mode: Mode,
     /// The hosts' first /24 subnet.
@@ -84,6 +88,8 @@ impl ClusterConfig {
             binary: binary.into(),
             servers: 3,
             workers: if root { 2 } else { 0 },
+            server_workers: false,
+            vip: false,
             mode: if root { Mode::Namespaces } else { Mode::Loopback },
             subnet: Ipv4Addr::new(172, 30, 0, 0),
             layout: Layout::default(),
@@ -99,12 +105,17 @@ impl ClusterConfig {
             deadline: Duration::from_secs(120),
         }
     }
+
+    fn has_nodes(&self) -> bool {
+        self.workers > 0 || self.server_workers
+    }
 }
 
 /// A host state to wait for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Serving,
+    VipServing,
     NodeRegistered,
     NodeReady,
     NodeNotReady,
@@ -120,6 +131,7 @@ impl Condition {
     fn describe(self, host: &str) -> String {
         match self {
             Self::Serving => format!("{host} to be ready"),
+            Self::VipServing => "the virtual IP to answer".to_owned(),
             Self::NodeRegistered => format!("node {host} to register"),
             Self::NodeReady => format!("node {host} to be Ready"),
             Self::NodeNotReady => format!("node {host} to be NotReady"),
@@ -171,7 +183,7 @@ impl Cluster {
         let (dir, id) = (file.dir(), file.id());
         let network = Network::new(&id, config.subnet, config.layout);
         let hosts = launch::plan(&config, dir, &id, &network);
-        if config.workers > 0 {
+        if config.has_nodes() {
             write_registries(&launch::registries_file(dir), config.registries.as_deref())?;
             progress.step("Building the test images");
             let images = launch::images_dir(dir);
@@ -222,9 +234,13 @@ impl Cluster {
         // Without the built-in network, a node is NotReady until the user installs a CNI plugin.
         let has_network = !self.config.disabled.iter().any(|component| component == "network");
         let condition = if has_network { Condition::NodeReady } else { Condition::NodeRegistered };
-        for worker in &workers {
-            progress.step(&format!("Waiting for {}", condition.describe(&worker.name)));
-            self.wait(&worker.name, condition).await?;
+        for node in state.nodes() {
+            progress.step(&format!("Waiting for {}", condition.describe(&node.name)));
+            self.wait(&node.name, condition).await?;
+        }
+        if self.config.vip {
+            progress.step("Waiting for the virtual IP");
+            self.wait("s1", Condition::VipServing).await?;
         }
         Ok(())
     }
@@ -252,6 +268,11 @@ impl Cluster {
     /// The administrator's kubeconfig.
     pub fn kubeconfig(&self) -> PathBuf {
         self.dir().join("kubeconfig")
+    }
+
+    /// The API's virtual IP, if the servers have one. `client-kubeconfig` in the data directory names it, and works on [`CLIENT`].
+    pub fn vip(&self) -> Option<IpAddr> {
+        self.config.vip.then(|| launch::vip(&self.network()))
     }
 
     /// The local address of the API.
@@ -315,8 +336,9 @@ impl Cluster {
     /// Checks `condition`. The error describes the actual state.
     async fn check(&self, condition: Condition, state: &ClusterState, host: &HostRecord) -> std::result::Result<(), String> {
         let access = self.access().map_err(|e| e.to_string())?;
-        if condition == Condition::Serving {
-            return match access.get(host.address, "/readyz", REQUEST_TIMEOUT).await {
+        if matches!(condition, Condition::Serving | Condition::VipServing) {
+            let address = self.vip().filter(|_| condition == Condition::VipServing).unwrap_or(host.address);
+            return match access.get(address, "/readyz", REQUEST_TIMEOUT).await {
                 Ok((200, _)) => Ok(()),
                 Ok((code, body)) => {
                     let excerpt: String = String::from_utf8_lossy(&body).chars().take(200).collect();
@@ -343,6 +365,8 @@ impl Cluster {
         let path = launch::server_kubeconfig(dir, "s1");
         let text = std::fs::read_to_string(&path).map_err(|e| Error::io(format!("read {}", path.display()), e))?;
         write_private(&self.kubeconfig(), with_server(&text, &format!("https://{}", self.api())).as_bytes())?;
+        let from_client = self.vip().map_or(self.api(), |vip| SocketAddr::new(vip, API_PORT));
+        write_private(&client::kubeconfig(dir), with_server(&text, &format!("https://{from_client}")).as_bytes())?;
         let pki = dir.join("pki");
         for name in ["ca.crt", "etcd-client.crt", "etcd-client.key"] {
             let from = dir.join("s1").join("pki").join(name);

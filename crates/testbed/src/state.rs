@@ -207,6 +207,11 @@ impl ClusterState {
     pub fn workers(&self) -> impl Iterator<Item = &HostRecord> {
         self.hosts.iter().filter(|h| h.role == Role::Worker)
     }
+
+    /// The hosts that run pods: the workers, and the servers that have a worker.
+    pub fn nodes(&self) -> impl Iterator<Item = &HostRecord> {
+        self.hosts.iter().filter(|h| h.role == Role::Worker || h.argv.iter().any(|argument| argument == "--worker"))
+    }
 }
 
 /// The state file of a data directory. Writers take a lock; readers see whole files.

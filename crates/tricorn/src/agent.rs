@@ -13,13 +13,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use tokio_util::sync::CancellationToken;
 use tricorn_client::{Informers, Recorder};
-use tricorn_cluster::join::{AgentJoinConfig, AgentMembership, join_agent, maintain_membership};
+use tricorn_cluster::join::{AgentJoinConfig, AgentMembership, OwnServer, join_agent, join_own_server, maintain_membership};
 use tricorn_cluster::protocol::Addon;
 use tricorn_kubelet::{Kubelet, KubeletConfig};
 use tricorn_meta::IpFamily;
 
 use crate::process::host::default_route_address_of;
-use crate::process::lock;
 use network::Network;
 
 const WATCH_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,10 +31,12 @@ const STANDARD_CNI_CONF_DIR: &str = "/etc/cni/net.d";
 /// The settings of an agent.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The node's name, address and data directory, and how it joins.
+    /// The node's name and address, where its identity is kept, and how it joins.
     pub join: AgentJoinConfig,
     /// The kubelet's settings, without those that come from the cluster.
     pub kubelet: KubeletConfig,
+    /// The data directory.
+    pub data_dir: PathBuf,
     /// Directory of the CNI plugins, if not the default one.
     pub cni_bin_dir: Option<PathBuf>,
     /// Directory of another CNI plugin's configuration, if not the default one.
@@ -46,14 +47,18 @@ pub struct Config {
     pub metrics_address: Option<SocketAddr>,
 }
 
-/// Runs an agent until `stop` is cancelled. Its pods keep running afterwards.
-pub async fn run(config: Config, stop: CancellationToken) -> Result<()> {
-    let _lock = lock::acquire(&config.join.data_dir)?;
+/// Runs an agent in a locked data directory until `stop` is cancelled. Its pods keep running afterwards. `own_server` is the server in this
+/// process, if there is one.
+pub async fn run(config: &Config, own_server: Option<&OwnServer>, stop: &CancellationToken) -> Result<()> {
     while !stop.is_cancelled() {
-        let Some(membership) = join_agent(&config.join, &stop).await? else { return Ok(()) };
+        let joined = match own_server {
+            Some(server) => join_own_server(&config.join, server, stop).await,
+            None => join_agent(&config.join, stop).await,
+        };
+        let Some(membership) = joined? else { return Ok(()) };
         // The components restart after a certificate renewal or a change of `--disable`. Pods are not affected.
         let shutdown = stop.child_token();
-        let mut serving = pin!(serve(&config, &membership, shutdown.clone()));
+        let mut serving = pin!(serve(config, &membership, shutdown.clone()));
         tokio::select! {
             served = &mut serving => return served,
             maintained = maintain_membership(&config.join, &membership) => {
@@ -120,6 +125,11 @@ fn kubelet_config(config: &Config, membership: &AgentMembership, node_addresses:
     kubelet.client_ca = membership.pki.join("ca.crt");
     configure_cni(&mut kubelet, config, !membership.disabled.contains(&Addon::Network))?;
     Ok(kubelet)
+}
+
+/// Fails if the CNI flags or plugins do not suit a cluster with these components switched off.
+pub fn check_cni(config: &Config, disabled: &[Addon]) -> Result<()> {
+    configure_cni(&mut config.kubelet.clone(), config, !disabled.contains(&Addon::Network))
 }
 
 /// Points the kubelet to the built-in pod network, or to another CNI plugin.

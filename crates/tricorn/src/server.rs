@@ -34,16 +34,14 @@ use tricorn_registry::Registry;
 use tricorn_store::Store;
 use tricorn_store_rocksdb::RocksDisk;
 
-use crate::process::lock;
 use crate::store::{close_store, open_store};
 use leader::LeaderComponents;
 use services::Running;
 
-/// Runs a server until `stop` is cancelled or the store fails, then shuts it down gracefully.
+/// Runs a server in a locked data directory until `stop` is cancelled or the store fails, then shuts it down gracefully.
 pub async fn run(mut config: Config, stop: CancellationToken) -> Result<()> {
     config.api.encryption.default_to_restored(&config.join.data_dir).await?;
     let data_dir = &config.join.data_dir;
-    let _lock = lock::acquire(data_dir)?;
     let _encryption_watch = AbortOnDropHandle::new(tokio::spawn(config.api.encryption.clone().watch()));
     access::check_first_start(&config).await?;
     let listener = bind_api_port(&config).await?;

@@ -78,10 +78,10 @@ impl AgentMembership {
         })?)
     }
 
-    /// Points the clients at the known servers and at those from the command line, which may be newer or the only reachable ones.
+    /// Points the clients at the servers from the command line, which may be nearer or the only reachable ones, then at the known ones.
     fn use_servers(&self, config: &AgentJoinConfig) -> Result<()> {
         let mut all = Vec::new();
-        for url in self.servers.iter().chain(&config.servers) {
+        for url in config.servers.iter().chain(&self.servers) {
             let uri = server_uri(url)?;
             if !all.contains(&uri) {
                 all.push(uri);

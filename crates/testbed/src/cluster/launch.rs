@@ -15,6 +15,8 @@ use crate::system::cgroup;
 use crate::system::disk::Disk;
 
 pub(crate) const API_PORT: u16 = 6443;
+/// The last number of the virtual IP. Servers start at 11.
+const VIP_NUMBER: u8 = 10;
 /// The IPv4 and IPv6 ranges of pods and of Services, for a cluster with IPv6. An IPv4 cluster has the server's defaults.
 const RANGES: [(&str, &str, &str); 2] =
     [("TRICORN_CLUSTER_CIDR", "10.42.0.0/16", "fd00:42::/56"), ("TRICORN_SERVICE_CIDR", "10.43.0.0/16", "fd00:43::/112")];
@@ -34,7 +36,7 @@ pub(crate) fn plan(config: &ClusterConfig, dir: &Path, id: &str, network: &Netwo
         for number in 1..=count {
             let (name, (address, second_address)) = (format!("{letter}{number}"), addresses(role, number));
             let argv = match role {
-                Role::Server => server(config, dir, &name, address, servers.first().filter(|_| number > 1)),
+                Role::Server => server(config, dir, network, &name, address, servers.first().filter(|_| number > 1)),
                 Role::Worker => agent(config, dir, &name, &servers),
             };
             let netns = match config.mode {
@@ -57,7 +59,7 @@ fn api_url(server: IpAddr) -> String {
     format!("https://{}", SocketAddr::new(server, API_PORT))
 }
 
-fn server(config: &ClusterConfig, dir: &Path, name: &str, address: IpAddr, first: Option<&IpAddr>) -> Vec<String> {
+fn server(config: &ClusterConfig, dir: &Path, network: &Network, name: &str, address: IpAddr, first: Option<&IpAddr>) -> Vec<String> {
     let mut argv = vec![text(&config.binary), "server".into(), "--name".into(), name.into()];
     argv.extend(["--data-dir".into(), text(&dir.join(name)), "--advertise-address".into(), address.to_string()]);
     match first {
@@ -67,8 +69,25 @@ fn server(config: &ClusterConfig, dir: &Path, name: &str, address: IpAddr, first
     if !config.disabled.is_empty() {
         argv.push(format!("--disable={}", config.disabled.join(",")));
     }
+    if config.vip {
+        argv.push(format!("--vip={}", vip(network)));
+    }
+    if config.server_workers {
+        argv.extend(["--worker".into(), "--images-dir".into(), text(&images_dir(dir))]);
+        // Flags for both, such as --log-format, may be given only once.
+        argv.extend(config.agent_args.iter().filter(|flag| !is_repeated(flag, &config.server_args)).cloned());
+    }
     argv.extend(config.server_args.iter().cloned());
     argv
+}
+
+fn is_repeated(flag: &String, others: &[String]) -> bool {
+    flag.starts_with("--") && flag.contains('=') && others.contains(flag)
+}
+
+/// The API's virtual IP: a free address of the first subnet.
+pub(crate) fn vip(network: &Network) -> IpAddr {
+    network.addresses(0, VIP_NUMBER).0
 }
 
 fn agent(config: &ClusterConfig, dir: &Path, name: &str, servers: &[IpAddr]) -> Vec<String> {
@@ -105,11 +124,12 @@ fn environment(
                 set(key, comma_list(config.layout.families.select(ipv4, ipv6)));
             }
         }
-        Role::Worker => {
-            set("TRICORN_NODE_IP", comma_list(addresses));
-            set("TRICORN_PRIVATE_REGISTRY", text(&registries_file(dir)));
-            set("TRICORN_CGROUP_ROOT", cgroup::host_root(id, name));
-        }
+        Role::Worker => {}
+    }
+    if role == Role::Worker || config.server_workers {
+        set("TRICORN_NODE_IP", comma_list(addresses));
+        set("TRICORN_PRIVATE_REGISTRY", text(&registries_file(dir)));
+        set("TRICORN_CGROUP_ROOT", cgroup::host_root(id, name));
     }
     env
 }

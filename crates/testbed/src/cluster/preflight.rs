@@ -35,8 +35,11 @@ pub fn preflight(config: &ClusterConfig) -> Result<()> {
             if !is_root() {
                 return Err(Error::NotRoot { what: "starting a cluster with workers".to_owned() });
             }
+            if config.vip && config.layout.subnets > 1 {
+                return Err(Error::Unsupported("--vip needs all servers on one link: remove --subnets".to_owned()));
+            }
             require_tools(&HOST_TOOLS)?;
-            if config.workers > 0 {
+            if config.has_nodes() {
                 require_tools(&WORKER_TOOLS)?;
                 busybox_path()?;
             }
@@ -45,12 +48,12 @@ pub fn preflight(config: &ClusterConfig) -> Result<()> {
             }
         }
         Mode::Loopback => {
-            if config.workers > 0 {
+            if config.has_nodes() {
                 return Err(Error::NotRoot { what: "starting workers".to_owned() });
             }
-            if config.layout != Layout::default() {
+            if config.layout != Layout::default() || config.vip {
                 let problem =
-                    "--subnets, --ip-families, --mtu and --filter-icmp need hosts in network namespaces: run `tricorn up` as root";
+                    "--subnets, --ip-families, --mtu, --filter-icmp and --vip need hosts in network namespaces: run `tricorn up` as root";
                 return Err(Error::Unsupported(problem.to_owned()));
             }
             require_tools(&[("setpriv", "it stops the servers when their supervisor exits", "util-linux")])?;

@@ -17,7 +17,7 @@ use crate::system::disk::Disk;
 use crate::system::process::{self, ProcessId};
 
 /// Variables that a host's main process must not inherit from `tricorn up`, because they would change its identity.
-const NOT_INHERITED: [&str; 12] = [
+const NOT_INHERITED: [&str; 14] = [
     "TRICORN_NAME",
     "TRICORN_DATA_DIR",
     "TRICORN_JOIN",
@@ -30,6 +30,8 @@ const NOT_INHERITED: [&str; 12] = [
     "TRICORN_API_PORT",
     "TRICORN_IMAGES_DIR",
     "TRICORN_NODE_IP",
+    "TRICORN_WORKER",
+    "TRICORN_VIP",
 ];
 
 /// The script of a host's init process. It sets up the host's own /proc, an empty /run (as after a boot), private directories for what CNI

@@ -23,6 +23,11 @@ fn resolv_conf(dir: &Path) -> PathBuf {
     dir.join("client-resolv.conf")
 }
 
+/// The kubeconfig of commands on the client. Unlike the machine, the client can reach a virtual IP.
+pub(crate) fn kubeconfig(dir: &Path) -> PathBuf {
+    dir.join("client-kubeconfig")
+}
+
 /// Connects the client to the network of the cluster whose data directory is `dir`.
 pub(crate) async fn create(network: &Network, dir: &Path) -> Result<()> {
     let (path, (resolver, _)) = (resolv_conf(dir), network.addresses(0, GATEWAY));
@@ -39,6 +44,6 @@ pub(crate) fn command(network: &Network, dir: &Path, argv: &[String]) -> Result<
     }
     let mut command = Command::new("nsenter");
     command.arg(format!("--net={}", netns.display())).args(["unshare", "--mount", "--", "/bin/sh", "-c", EXEC_SCRIPT, CLIENT]);
-    command.arg(resolv_conf(dir)).arg(dir.join("kubeconfig")).args(argv);
+    command.arg(resolv_conf(dir)).arg(kubeconfig(dir)).args(argv);
     Ok(command)
 }

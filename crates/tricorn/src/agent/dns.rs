@@ -41,7 +41,7 @@ pub fn config(agent: &Config, settings: &NetworkSettings, node_addresses: &[IpAd
         cluster_ranges: [pods.as_slice(), &services].concat(),
         clients: pods.iter().copied().chain(node_addresses.iter().chain(&own).map(|address| IpNet::from(*address))).collect(),
         nameservers: Arc::new(nameservers),
-        checkpoint: agent.join.data_dir.join("dns.json"),
+        checkpoint: agent.data_dir.join("dns.json"),
         capacity: open_files::connection_limit(CAPACITY, 2),
     }))
 }

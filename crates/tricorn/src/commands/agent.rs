@@ -3,16 +3,16 @@
 mod kubelet;
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
-use tricorn_cluster::join::{AgentJoinConfig, TokenSource};
+use tricorn_cluster::join::{AgentJoinConfig, TokenSource, agent_dir};
 use tricorn_meta::IpFamily;
 
 use crate::agent;
 use crate::logging::LogFlags;
 use crate::process::host::{default_route_address, host_name};
-use crate::process::{oom_score, signals};
+use crate::process::{lock, oom_score, signals};
 
 /// Run a worker node
 ///
@@ -38,6 +38,15 @@ pub struct Args {
     /// Data directory
     #[arg(long, env = "TRICORN_DATA_DIR", default_value = "/var/lib/tricorn")]
     data_dir: PathBuf,
+    #[command(flatten)]
+    log: LogFlags,
+    #[command(flatten)]
+    worker: WorkerFlags,
+}
+
+/// The flags that `tricorn agent` and `tricorn server --worker` share.
+#[derive(clap::Args)]
+pub struct WorkerFlags {
     /// The node's IP address, or one of each family with the primary one first [default: the source addresses of the default routes]
     #[arg(long, env = "TRICORN_NODE_IP", value_delimiter = ',', value_parser = |text: &str| text.trim().parse::<IpAddr>())]
     node_ip: Vec<IpAddr>,
@@ -56,8 +65,6 @@ pub struct Args {
     #[arg(long, env = "TRICORN_METRICS_BIND_ADDRESS", value_name = "ADDRESS:PORT")]
     metrics_bind_address: Option<SocketAddr>,
     #[command(flatten)]
-    log: LogFlags,
-    #[command(flatten)]
     kubelet: kubelet::Flags,
 }
 
@@ -65,32 +72,47 @@ impl Args {
     /// Runs until a signal.
     pub async fn run(self) -> Result<()> {
         self.log.start()?;
-        if !nix::unistd::geteuid().is_root() {
-            bail!("a worker needs root, because it mounts volumes and starts containers: run it with sudo");
-        }
         let stop = signals::shutdown()?;
+        let config = self.config()?;
+        oom_score::protect();
+        let _lock = lock::acquire(&config.data_dir)?;
+        Box::pin(agent::run(&config, None, &stop)).await
+    }
+
+    /// Validates the flags, and changes nothing on the host.
+    pub fn config(self) -> Result<agent::Config> {
         let name = self.name.unwrap_or_else(host_name);
         if name.is_empty() {
             bail!("this machine has no host name: set --name");
         }
-        oom_score::protect();
         let data_dir = std::path::absolute(&self.data_dir)?;
-        let node_ips = node_ips(self.node_ip)?;
-        let config = agent::Config {
-            kubelet: self.kubelet.config(&name, node_ips[0], &data_dir)?,
-            join: AgentJoinConfig {
-                name,
-                node_ips,
-                data_dir,
-                servers: self.server,
-                token: TokenSource { token: self.token, file: self.token_file },
-            },
+        let join = AgentJoinConfig {
+            name,
+            node_ips: Vec::new(),
+            data_dir: agent_dir(&data_dir),
+            servers: self.server,
+            token: TokenSource { token: self.token, file: self.token_file },
+        };
+        self.worker.config(join, &data_dir)
+    }
+}
+
+impl WorkerFlags {
+    /// Validates the flags. `--node-ip` replaces the addresses in `join`. `data_dir` is absolute.
+    pub fn config(self, mut join: AgentJoinConfig, data_dir: &Path) -> Result<agent::Config> {
+        if !nix::unistd::geteuid().is_root() {
+            bail!("a worker needs root, because it mounts volumes and starts containers: run it with sudo");
+        }
+        join.node_ips = node_ips(if self.node_ip.is_empty() { join.node_ips } else { self.node_ip })?;
+        Ok(agent::Config {
+            kubelet: self.kubelet.config(&join.name, join.node_ips[0], data_dir)?,
+            join,
+            data_dir: data_dir.to_owned(),
             cni_bin_dir: self.cni_bin_dir,
             cni_conf_dir: self.cni_conf_dir,
             pod_mtu: self.pod_mtu,
             metrics_address: self.metrics_bind_address,
-        };
-        Box::pin(agent::run(config, stop)).await
+        })
     }
 }
 

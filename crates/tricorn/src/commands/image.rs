@@ -128,7 +128,7 @@ fn workers(data_dir: &Path) -> Result<Vec<Worker>> {
     }
     let file = StateFile::new(data_dir)?;
     let state = file.read()?;
-    let workers = state.workers().map(|host| worker(host.name.clone(), &file.dir().join(&host.name))).collect::<Result<Vec<_>>>()?;
+    let workers = state.nodes().map(|host| worker(host.name.clone(), &file.dir().join(&host.name))).collect::<Result<Vec<_>>>()?;
     if workers.is_empty() {
         bail!("the cluster in {} has no workers", data_dir.display());
     }

@@ -6,6 +6,7 @@ mod backup;
 mod metrics;
 mod tokens;
 mod vip;
+mod worker;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -26,10 +27,11 @@ use crate::store::flags::{auto_compaction, parse_duration, timing};
 
 /// Run a control plane server
 ///
-/// It runs a member of the store and the Kubernetes API server. The Raft leader also runs the scheduler and the controllers.
+/// It runs a member of the store and the Kubernetes API server. The Raft leader also runs the scheduler and the controllers. With --worker
+/// it runs pods too.
 #[derive(clap::Args)]
 #[command(
-    after_help = "Examples:\n  tricorn server --name a --cluster-init\n  tricorn server --name b --join https://10.0.0.1:6443 --token-file /root/server-token\n  tricorn server --name a                    restart; the data directory has the rest"
+    after_help = "Examples:\n  tricorn server --name a --cluster-init --worker\n  tricorn server --name b --join https://10.0.0.1:6443 --token-file /root/server-token\n  tricorn server --name a                    restart; the data directory has the rest"
 )]
 pub struct Args {
     /// Server name [default: the host name]
@@ -38,8 +40,8 @@ pub struct Args {
     /// Data directory
     #[arg(long, env = "TRICORN_DATA_DIR", default_value = "/var/lib/tricorn")]
     data_dir: PathBuf,
-    /// Create a new cluster. Ignored if the data directory already belongs to a server
-    #[arg(long, env = "TRICORN_CLUSTER_INIT", conflicts_with = "join")]
+    /// Create a new cluster, unless there are signs of an existing one. Ignored if the data directory already belongs to a server
+    #[arg(long, env = "TRICORN_CLUSTER_INIT")]
     cluster_init: bool,
     /// Join the cluster of these servers, as https://HOST:6443. Ignored if the data directory already belongs to a server
     #[arg(long, env = "TRICORN_JOIN", value_delimiter = ',')]
@@ -132,6 +134,8 @@ pub struct Args {
     backup: backup::Flags,
     #[command(flatten)]
     metrics: metrics::Flags,
+    #[command(flatten)]
+    worker: worker::Flags,
 }
 
 /// Kubernetes relies on etcd's default limits, so they can only be raised.
@@ -146,6 +150,11 @@ impl Args {
         open_files::raise_limit();
         oom_score::protect();
         let stop = signals::shutdown()?;
+        server::worker::run_with_server(self.config().await?, stop).await
+    }
+
+    /// Validates the flags.
+    pub async fn config(self) -> Result<server::Config> {
         let name = self.name.unwrap_or_else(host_name);
         if name.is_empty() {
             bail!("this machine has no host name: set --name");
@@ -159,7 +168,7 @@ impl Args {
             [&self.cluster_cidr, &self.service_cidr].map(|ranges| ranges.iter().map(|range| range.trim()).collect::<Vec<_>>().join(","));
         let cluster_dns = self.cluster_dns.map_or_else(|| server::default_cluster_dns(&service_cidr), Ok)?;
         let data_dir = std::path::absolute(&self.data_dir)?;
-        let config = server::Config {
+        let mut config = server::Config {
             vip: self.vip.config()?,
             backups: self.backup.config(&data_dir)?,
             metrics: self.metrics.config()?,
@@ -196,6 +205,7 @@ impl Args {
             cache_bytes: usize::try_from(self.store_cache_mib << 20)?,
             api: self.api.settings().await?,
         };
-        server::run(config, stop).await
+        config.worker = self.worker.config(&config)?;
+        Ok(config)
     }
 }

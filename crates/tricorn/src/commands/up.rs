@@ -37,15 +37,22 @@ impl DataDir {
 /// are started, on loopback addresses.
 #[derive(clap::Args)]
 #[command(
-    after_help = "Examples:\n  tricorn up\n  tricorn up --detach --data-dir /srv/tricorn\n  tricorn up --servers 1 --workers 1 --api-port 16443\n  tricorn up --workers 3 --subnets 2 --ip-families ipv4,ipv6 --mtu 1400"
+    after_help = "Examples:\n  tricorn up\n  tricorn up --detach --data-dir /srv/tricorn\n  tricorn up --combined --vip\n  tricorn up --combined --servers 1 --api-port 16443\n  tricorn up --workers 3 --subnets 2 --ip-families ipv4,ipv6 --mtu 1400"
 )]
 pub struct Args {
     /// Number of servers; an odd number is best
     #[arg(long, env = "TRICORN_SERVERS", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     servers: u8,
-    /// Number of workers [default: 2, or 0 without root]
+    /// Number of workers [default: 2, or 0 with --combined or without root]
     #[arg(long, env = "TRICORN_WORKERS", value_parser = clap::value_parser!(u8).range(0..=9))]
     workers: Option<u8>,
+    /// Run pods on the servers, as `tricorn server --worker` does
+    #[arg(long, env = "TRICORN_UP_COMBINED")]
+    combined: bool,
+    /// Give the servers a virtual IP for the API: .10 in the first subnet
+    // `vip` is only an alias, because that key of the configuration file is the address for `tricorn server`.
+    #[arg(long, visible_alias = "vip", env = "TRICORN_UP_VIRTUAL_IP")]
+    virtual_ip: bool,
     #[command(flatten)]
     data_dir: DataDir,
     /// Return once the cluster is up, and leave it running
@@ -133,7 +140,8 @@ impl Args {
         let file = self.data_dir.file()?;
         let mut config = ClusterConfig::new(file.dir(), binary);
         config.servers = self.servers;
-        config.workers = self.workers.unwrap_or(if is_root() { 2 } else { 0 });
+        config.workers = self.workers.unwrap_or(if is_root() && !self.combined { 2 } else { 0 });
+        (config.server_workers, config.vip) = (self.combined, self.virtual_ip);
         config.subnet = self.subnet;
         config.layout = Layout { subnets: self.subnets, families: self.ip_families, mtu: self.mtu, filter_icmp: self.filter_icmp };
         config.disabled = self.disable.iter().filter_map(Addon::to_possible_value).map(|value| value.get_name().to_owned()).collect();
@@ -196,6 +204,7 @@ impl Args {
         command.args(["--api-port", &self.api_port.to_string(), "--subnet", &self.subnet.to_string()]);
         command.args(["--subnets", &self.subnets.to_string(), "--ip-families", &self.ip_families.to_string()]);
         command.args(["--mtu", &self.mtu.to_string()]).args(self.filter_icmp.then_some("--filter-icmp"));
+        command.args(self.combined.then_some("--combined")).args(self.virtual_ip.then_some("--virtual-ip"));
         command.args(["--timeout", &self.timeout.to_string()]).args(self.log.passed_on(&[]));
         for (flag, values) in [("--server-arg", &self.server_arg), ("--agent-arg", &self.agent_arg), ("--disable", &config.disabled)] {
             command.args(values.iter().map(|value| format!("{flag}={value}")));
@@ -251,7 +260,7 @@ impl ProgressDisplay for Reporter {}
 #[allow(clippy::print_stdout)]
 fn print_summary(dir: &Path, took: Duration, file: &StateFile, detached: bool) -> Result<()> {
     let state = file.read()?;
-    let (servers, workers) = (state.servers().count(), state.workers().count());
+    let (servers, workers) = (state.servers().count(), state.nodes().count());
     let dir = dir.display();
     println!("\nTricorn is up: servers {servers}, workers {workers}, API at {} ({:.1} s)\n", state.api, took.as_secs_f32());
     if state.mode == Mode::Loopback {
