@@ -74,7 +74,7 @@ pub fn share_data_dir(server: &ServerJoinConfig, has_worker: bool) -> Result<()>
     }
     let membership = read(&dir.join(AGENT_FILE))?;
     let saved: Value = serde_json::from_str(&membership).with_context(|| format!("read {}", dir.join(AGENT_FILE).display()))?;
-    if let Some(name) = saved["name"].as_str().filter(|name| *name != server.name) {
+    if let Some(name) = saved["name"].as_str().filter(|name| !name.eq_ignore_ascii_case(&server.name)) {
         bail!("the data directory {} belongs to worker {name}, but this server is named {}: use --name {name}", dir.display(), server.name);
     }
     move_identity(data_dir, &membership).with_context(|| format!("move the worker's keys to {}", server_worker_dir(data_dir).display()))

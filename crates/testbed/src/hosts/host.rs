@@ -109,6 +109,8 @@ impl Host {
         for name in NOT_INHERITED {
             command.env_remove(name);
         }
+        // The machine's /etc/tricorn/config.yaml may be that of an installed server.
+        command.env("TRICORN_CONFIG", std::env::var_os("TRICORN_CONFIG").unwrap_or_else(|| "/dev/null".into()));
         command.envs(env.iter().map(|(k, v)| (k, v)));
         let mut child = command.spawn().map_err(|e| Error::io(what(), e))?;
         let outer = child.id().map_or(0, |id| id as i32);

@@ -11,7 +11,7 @@ use tricorn_meta::IpFamily;
 
 use crate::agent;
 use crate::logging::LogFlags;
-use crate::process::host::{default_route_address, host_name};
+use crate::process::host::{default_route_address, node_name};
 use crate::process::{lock, oom_score, signals};
 
 /// Run a worker node
@@ -81,10 +81,7 @@ impl Args {
 
     /// Validates the flags, and changes nothing on the host.
     pub fn config(self) -> Result<agent::Config> {
-        let name = self.name.unwrap_or_else(host_name);
-        if name.is_empty() {
-            bail!("this machine has no host name: set --name");
-        }
+        let name = node_name(self.name.as_deref())?;
         let data_dir = std::path::absolute(&self.data_dir)?;
         let join = AgentJoinConfig {
             name,

@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use clap::builder::RangedU64ValueParser;
 use tricorn_cluster::join::{ServerJoinConfig, TokenSource};
 use tricorn_cluster::protocol::{Addon, NetworkSettings};
@@ -20,10 +20,10 @@ use tricorn_mvcc::Limits;
 use tricorn_store::Timing;
 
 use crate::logging::LogFlags;
-use crate::process::host::{default_route_address, host_name};
+use crate::process::host::{default_route_address, server_name};
 use crate::process::{oom_score, open_files, signals};
-use crate::server;
-use crate::store::flags::{auto_compaction, parse_duration, timing};
+use crate::store::flags::{auto_compaction, timing};
+use crate::{server, units};
 
 /// Run a control plane server
 ///
@@ -86,11 +86,14 @@ pub struct Args {
     /// Built-in components to disable; must be the same on all servers
     #[arg(long, env = "TRICORN_DISABLE", value_delimiter = ',', value_name = "COMPONENT")]
     disable: Vec<Addon>,
-    /// Seconds without a heartbeat after which a node is marked unreachable
-    #[arg(long, env = "TRICORN_NODE_MONITOR_GRACE_PERIOD", default_value_t = 40, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    /// Directory of manifests that are applied at start and kept applied [default: apply in the data directory]
+    #[arg(long, env = "TRICORN_APPLY_DIR", value_name = "DIR")]
+    apply_dir: Option<PathBuf>,
+    /// Time without a heartbeat after which a node is marked unreachable
+    #[arg(long, env = "TRICORN_NODE_MONITOR_GRACE_PERIOD", value_name = "TIME", default_value = "40s", value_parser = units::seconds::<u64>(1..=3600))]
     node_monitor_grace_period: u64,
-    /// Database size in bytes above which writes are refused; 0 for no limit. `tricorn quota` changes it at runtime
-    #[arg(long, env = "TRICORN_QUOTA_BACKEND_BYTES", default_value_t = 0)]
+    /// Database size, such as 8Gi, above which writes are refused; 0 for no limit. `tricorn quota` changes it at runtime
+    #[arg(long, env = "TRICORN_QUOTA_BACKEND_BYTES", value_name = "SIZE", default_value_t = 0, value_parser = units::bytes::<u64>(..))]
     quota_backend_bytes: u64,
     /// Whether --auto-compaction-retention is a duration or a number of revisions
     #[arg(long, env = "TRICORN_AUTO_COMPACTION_MODE", default_value = "periodic", value_parser = ["periodic", "revision"])]
@@ -99,17 +102,18 @@ pub struct Args {
     #[arg(long, env = "TRICORN_AUTO_COMPACTION_RETENTION", default_value = "1h")]
     auto_compaction_retention: String,
     /// Interval at which the database and the write-ahead log are read back from disk to detect corruption; 0 disables it
-    #[arg(long, env = "TRICORN_SCRUB_INTERVAL", default_value = "24h", value_parser = parse_duration)]
+    #[arg(long, env = "TRICORN_SCRUB_INTERVAL", value_name = "TIME", default_value = "24h", value_parser = units::duration)]
     scrub_interval: Duration,
-    /// Raft heartbeat interval in milliseconds [default: 100]
-    #[arg(long, env = "TRICORN_HEARTBEAT_INTERVAL", value_parser = clap::value_parser!(u64).range(10..=50_000))]
+    /// Raft heartbeat interval; a bare number is milliseconds [default: 100ms]
+    #[arg(long, env = "TRICORN_HEARTBEAT_INTERVAL", value_name = "TIME", value_parser = units::milliseconds::<u64>(10..=50_000))]
     heartbeat_interval: Option<u64>,
-    /// Longest time in milliseconds without a heartbeat before a server starts an election. Use at least five heartbeat intervals, and ten
-    /// round trips if servers are over 150 ms apart; the same on all servers [default: 500]
-    #[arg(long, env = "TRICORN_ELECTION_TIMEOUT", value_parser = clap::value_parser!(u64).range(50..=50_000))]
+    /// Longest time without a heartbeat before a server starts an election. Use at least five heartbeat intervals, and ten
+    /// round trips if servers are over 150 ms apart; the same on all servers. A bare number is milliseconds [default: 500ms]
+    #[arg(long, env = "TRICORN_ELECTION_TIMEOUT", value_name = "TIME", value_parser = units::milliseconds::<u64>(50..=50_000))]
     election_timeout: Option<u64>,
-    /// Maximum size in bytes of a store request, and so of an object; must be the same on all servers
-    #[arg(long, env = "TRICORN_MAX_REQUEST_BYTES", default_value_t = Limits::default().request_bytes, value_parser = at_least(Limits::default().request_bytes))]
+    /// Maximum size of a store request, and so of an object; must be the same on all servers
+    #[arg(long, env = "TRICORN_MAX_REQUEST_BYTES", value_name = "SIZE", default_value_t = Limits::default().request_bytes)]
+    #[arg(value_parser = units::bytes::<usize>(Limits::default().request_bytes as u64..))]
     max_request_bytes: usize,
     /// Maximum number of operations in an etcd transaction; must be the same on all servers
     #[arg(long, env = "TRICORN_MAX_TXN_OPS", default_value_t = Limits::default().txn_ops, value_parser = at_least(Limits::default().txn_ops))]
@@ -121,8 +125,8 @@ pub struct Args {
     /// empty data directories. Remove the flag afterwards: it is refused twice in a row
     #[arg(long)]
     force_new_cluster: bool,
-    /// Size of the store's cache in MiB
-    #[arg(long, env = "TRICORN_STORE_CACHE_MIB", default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=65536))]
+    /// Size of the store's cache; a bare number is MiB
+    #[arg(long, env = "TRICORN_STORE_CACHE_MIB", value_name = "SIZE", default_value_t = 64, value_parser = units::mebibytes::<u64>(1..=65536))]
     store_cache_mib: u64,
     #[command(flatten)]
     log: LogFlags,
@@ -155,10 +159,8 @@ impl Args {
 
     /// Validates the flags.
     pub async fn config(self) -> Result<server::Config> {
-        let name = self.name.unwrap_or_else(host_name);
-        if name.is_empty() {
-            bail!("this machine has no host name: set --name");
-        }
+        let data_dir = std::path::absolute(&self.data_dir)?;
+        let name = server_name(self.name.as_deref(), &data_dir)?;
         let advertise_address = match (self.advertise_address, self.bind_address) {
             (Some(address), _) => address,
             (None, Some(bound)) if !bound.is_unspecified() => bound,
@@ -167,12 +169,11 @@ impl Args {
         let [cluster_cidr, service_cidr] =
             [&self.cluster_cidr, &self.service_cidr].map(|ranges| ranges.iter().map(|range| range.trim()).collect::<Vec<_>>().join(","));
         let cluster_dns = self.cluster_dns.map_or_else(|| server::default_cluster_dns(&service_cidr), Ok)?;
-        let data_dir = std::path::absolute(&self.data_dir)?;
         let mut config = server::Config {
             vip: self.vip.config()?,
             backups: self.backup.config(&data_dir)?,
             metrics: self.metrics.config()?,
-            manifests: server::manifests::Config::default(),
+            manifests: server::manifests::Config { dir: std::path::absolute(self.apply_dir.unwrap_or_else(|| data_dir.join("apply")))? },
             worker: None,
             join: ServerJoinConfig {
                 name,

@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::AbortOnDropHandle;
 use tricorn_cluster::join::{OwnServer, keep_role_labels, share_data_dir};
-use tricorn_meta::UserInfo;
 use tricorn_net::Backoff;
 
 use super::Running;
+use super::manifests::admin_client;
 use crate::agent;
 use crate::process::{allocator, lock};
 
@@ -48,8 +48,9 @@ pub async fn run_with_server(config: super::Config, stop: CancellationToken) -> 
         served
     };
     let worker = async {
-        // A task of its own, because the server blocks this one while it opens the store.
-        let mut task = AbortOnDropHandle::new(tokio::spawn(supervise(agent, own_server.subscribe(), stop.clone())));
+        // A thread of its own, because the server blocks this one while it opens the store.
+        let (own_server, stop_worker) = (own_server.subscribe(), stop.clone());
+        let mut task = tokio::task::spawn_blocking(move || Handle::current().block_on(supervise(agent, own_server, stop_worker)));
         let grace = async {
             stop.cancelled().await;
             tokio::time::sleep(WORKER_STOP_GRACE).await;
@@ -88,10 +89,9 @@ async fn supervise(config: agent::Config, own_server: OwnServer, stop: Cancellat
 /// What a serving server does for its worker until `stop` is cancelled: lets it join, and labels its Node.
 pub(super) async fn run(server: Running<'_>, stop: &CancellationToken) -> Result<()> {
     let Some(worker) = &server.config.worker else { return Ok(()) };
-    let user = UserInfo::new("tricorn:server", ["system:masters", "system:authenticated"]);
-    let admin = tricorn_client::in_process(server.api.local_service(user, None), "default");
+    let admin = admin_client(server.api, "tricorn:server", stop).await;
     worker.own_server.send_replace(Some(admin.clone()));
-    keep_role_labels(admin, &server.config.join.name, stop).await;
+    keep_role_labels(admin, &worker.agent.join.name, stop).await;
     worker.own_server.send_replace(None);
     Ok(())
 }

@@ -10,6 +10,7 @@ use tricorn_cluster::join::{AgentJoinConfig, TokenSource, server_worker_dir};
 use tricorn_kubelet::resources::Reserved;
 
 use crate::commands::agent::WorkerFlags;
+use crate::process::host::node_name;
 use crate::{agent, server};
 
 /// The default of `--kube-reserved` on a server. Of memory, no more than a quarter of the host's is reserved.
@@ -66,7 +67,7 @@ impl Flags {
         }
         let data_dir = &server.join.data_dir;
         let join = AgentJoinConfig {
-            name: server.join.name.clone(),
+            name: node_name(Some(&server.join.name))?,
             node_ips: Some(server.advertise_address).filter(|address| !address.is_loopback()).into_iter().collect(),
             data_dir: server_worker_dir(data_dir),
             servers: vec![server::https_url(own_address(server.bind_address), server.api_port)],
