@@ -168,7 +168,7 @@ async fn promtool_accepts_the_rules_and_each_fires_after_its_time() {
 #[tokio::test]
 async fn prometheus_finds_every_metric_and_alerts_when_servers_are_killed() {
     let ports: [String; 3] = free_ports();
-    let mut a = SingleServer::with(&[&flag(&ports[0])]).await;
+    let mut a = SingleServer::with(&[&flag(&ports[0]), "--backup-interval=3s"]).await;
     apply(&a, RBAC).await;
     let prometheus = Prometheus::start(&a, &ports).await;
     workload_is_counted(&a, &ports[0]).await;

@@ -1,5 +1,6 @@
 //! The metrics of all components of a server, and the port that serves them without credentials. Nothing here waits for a quorum.
 
+mod backups;
 mod cluster;
 pub(super) mod leader;
 
@@ -17,6 +18,7 @@ use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tricorn_apiserver::{ApiServer, MetricsSource};
+use tricorn_cluster::backup::BackupConfig;
 use tricorn_etcd_api::EtcdMetrics;
 use tricorn_store::Store;
 
@@ -76,11 +78,18 @@ struct Local {
     store: Store,
     pki: PathBuf,
     vip: Option<IpAddr>,
+    backups: BackupConfig,
 }
 
 impl Local {
     fn new(config: &super::Config, store: &Store) -> Self {
-        Self { name: config.join.name.clone(), store: store.clone(), pki: config.join.data_dir.join("pki"), vip: config.vip.address }
+        Self {
+            name: config.join.name.clone(),
+            store: store.clone(),
+            pki: config.join.data_dir.join("pki"),
+            vip: config.vip.address,
+            backups: config.backups.clone(),
+        }
     }
 
     async fn registry(&self, is_ready: bool) -> Registry {
@@ -89,6 +98,7 @@ impl Local {
         cluster::register_vip(&mut all, self.vip);
         cluster::register_store(&mut all, &self.store).await;
         cluster::register_certificates(&mut all, &self.pki).await;
+        backups::register(&mut all, &self.store, &self.name, &self.backups).await;
         all
     }
 }
