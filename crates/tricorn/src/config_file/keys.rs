@@ -18,7 +18,7 @@ const ENDPOINT_KEYS: [&str; 6] = ["endpoints", "cacert", "cert", "key", "user", 
 /// The commands that act on the server or agent of this host. They take only its keys.
 const HOST_COMMANDS: [&str; 6] = ["server", "agent", "install", "uninstall", "doctor", "restore"];
 /// The commands that run something else, which must not get the name or the data directory of a server or an agent.
-pub const STANDALONE_COMMANDS: [&str; 6] = ["up", "down", "host", "image", "bench", "etcd"];
+const STANDALONE_COMMANDS: [&str; 6] = ["up", "down", "host", "image", "bench", "etcd"];
 /// The names that k3s and the kubelet have for some settings.
 const SYNONYMS: [(&str, &str); 6] = [
     ("node-name", "name"),
@@ -70,7 +70,7 @@ impl Keys {
     }
 
     /// Whether a server or an agent takes `key`.
-    pub fn is_host_key(&self, key: &str) -> bool {
+    fn is_host_key(&self, key: &str) -> bool {
         self.commands(key).any(|name| name == "server" || name == "agent")
     }
 
@@ -81,6 +81,8 @@ impl Keys {
             _ if FLAGS_ONLY.contains(&key) => false,
             _ if HOST_COMMANDS.contains(&name) => self.is_host_key(key),
             _ if STANDALONE_COMMANDS.contains(&name) && self.is_host_key(key) => !self.describes_host,
+            // A stray key must not choose what is revoked or rotated.
+            ("certs", _) => ["data-dir", "kubeconfig", "output"].contains(&key),
             ("snapshot", "name") | ("status", "server") => true,
             // The file's `ttl` is that of join tokens.
             ("kubeconfig", "ttl") => false,

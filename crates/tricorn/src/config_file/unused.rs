@@ -6,13 +6,15 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 use tricorn_cluster::ServerFile;
 
-use super::keys::{Keys, STANDALONE_COMMANDS};
+use super::keys::Keys;
 
-/// For a key that `role` does not take. `None` for an unknown key, and for one of the administrative commands, which run here too.
+/// These are in a server's file for the administrative commands that run beside it.
+const CLIENT_KEYS: [&str; 3] = ["kubeconfig", "output", "ttl"];
+
+/// For a key that `role` does not take. `None` for an unknown key.
 pub fn foreign_key(key: &str, role: &str, keys: &Keys) -> Option<String> {
     let other_role = keys.commands(key).find(|name| ["server", "agent"].contains(name));
-    let is_standalone = keys.commands(key).all(|name| STANDALONE_COMMANDS.contains(&name));
-    let owner = other_role.or_else(|| keys.commands(key).next().filter(|_| is_standalone))?;
+    let owner = other_role.or_else(|| keys.commands(key).next().filter(|_| !CLIENT_KEYS.contains(&key)))?;
     let instead = match key {
         "server" | "servers" if role == "server" => Some("join"),
         "join" => Some("server"),
