@@ -9,11 +9,12 @@ mod unused;
 mod values;
 mod variables;
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use clap::builder::Resettable;
 use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, Command};
@@ -45,6 +46,21 @@ pub fn parse(command: Command, arguments: Vec<OsString>) -> Result<Settings> {
     let named = std::env::var_os("TRICORN_CONFIG").filter(|path| !path.is_empty());
     let file = File { is_optional: named.is_none(), path: named.map_or_else(|| DEFAULT_PATH.into(), PathBuf::from) };
     parse_with(&file, command, arguments)
+}
+
+/// The keys in `text`, each with the values that its flag in one of `commands` would get. A key without such a flag has no values.
+pub fn read(text: &str, commands: &[Command]) -> Result<BTreeMap<String, Vec<String>>> {
+    let Document { entries, problems } = Document::parse(text);
+    if let Some((line, problem)) = problems.first() {
+        bail!("line {line}: {problem}");
+    }
+    let with_values = |entry: Entry| {
+        let flag = commands.iter().flat_map(Command::get_arguments).find(|flag| flag.get_long() == Some(entry.key.as_str()));
+        let values =
+            flag.map(|flag| values::of(&entry, flag)).transpose().with_context(|| format!("line {}: {}", entry.line, entry.key))?;
+        Ok((entry.key, values.unwrap_or_default()))
+    };
+    entries.into_iter().filter(Entry::is_set).map(with_values).collect()
 }
 
 struct File {

@@ -63,6 +63,14 @@ fn values_are_read_as_yaml_writes_them() {
 }
 
 #[test]
+fn keys_can_be_read_without_a_command_line() {
+    let server = [crate::cli::Cli::command().find_subcommand("server").unwrap().clone()];
+    let found = read("cluster-init: yes\ntls-san: a, b\nname:\n", &server).unwrap();
+    assert_eq!(serde_json::json!(found), serde_json::json!({"cluster-init": ["true"], "tls-san": ["a", "b"]}));
+    assert!(read("name: a\nname: b", &server).is_err());
+}
+
+#[test]
 fn a_mistake_is_named_with_its_file_and_line() {
     for (text, expected) in [
         ("data-dri: /x", "unknown key \"data-dri\": did you mean data-dir?"),

@@ -27,22 +27,27 @@ pub fn has_type<T: 'static>(flag: &Arg) -> bool {
 /// The arguments that set `flag` to the value of `entry`.
 pub fn arguments(entry: &Entry, flag: &Arg) -> Result<Vec<String>> {
     let long = flag.get_long().unwrap_or_default();
+    let values = of(entry, flag)?.into_iter();
+    if flag.get_action().takes_values() {
+        return Ok(values.map(|value| format!("--{long}={value}")).collect());
+    }
+    Ok(values.filter(|value| value == "true").map(|_| format!("--{long}")).collect())
+}
+
+/// The value of `entry` as values of `flag`. That of a switch is `true` or `false`.
+pub fn of(entry: &Entry, flag: &Arg) -> Result<Vec<String>> {
     if has_type::<bool>(flag) {
-        let is_on = entry.boolean().context("expected true or false")?;
-        return Ok(match flag.get_action().takes_values() {
-            true => vec![format!("--{long}={is_on}")],
-            false => Vec::from_iter(is_on.then(|| format!("--{long}"))),
-        });
+        return Ok(vec![entry.boolean().context("expected true or false")?.to_string()]);
     }
     let items = match &entry.value {
         Value::Null => &[],
         Value::Scalar(text) => std::slice::from_ref(text),
         Value::Items(items) if matches!(flag.get_action(), ArgAction::Append) => &items[..],
         // A mapping here is usually the next key, indented by mistake.
-        Value::Items(items) if items.len() == 1 && (!items[0].contains('=') || long == "runtime-config") => &items[..],
+        Value::Items(items) if items.len() == 1 && (!items[0].contains('=') || entry.key == "runtime-config") => &items[..],
         Value::Items(_) => bail!("expected a single value"),
     };
-    let mut arguments = Vec::new();
+    let mut values = Vec::new();
     for item in items {
         let parts: Vec<&str> = match flag.get_value_delimiter() {
             Some(delimiter) if !item.is_empty() => item.split(delimiter).map(str::trim).filter(|part| !part.is_empty()).collect(),
@@ -52,10 +57,10 @@ pub fn arguments(entry: &Entry, flag: &Arg) -> Result<Vec<String>> {
             ensure!(!part.starts_with(['“', '”', '‘', '’', '„']), "typographic quotes are not quotes in YAML: use \" or none");
             ensure!(!(has_type::<PathBuf>(flag) && part.starts_with("~/")), "only a shell expands ~: give the full path");
             let number = integer(part).filter(|_| is_integer(flag));
-            arguments.push(format!("--{long}={}", number.map_or_else(|| part.to_owned(), |number| number.to_string())));
+            values.push(number.map_or_else(|| part.to_owned(), |number| number.to_string()));
         }
     }
-    Ok(arguments)
+    Ok(values)
 }
 
 fn is_integer(flag: &Arg) -> bool {
