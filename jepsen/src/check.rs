@@ -21,6 +21,7 @@ pub mod register;
 pub mod revisions;
 pub mod set;
 pub mod unexpected_response;
+pub mod vip;
 pub mod watch;
 pub mod wgl;
 
@@ -147,6 +148,7 @@ pub fn all(history: &History, options: &Options) -> Vec<Verdict> {
         corruption::check(history),
         quota::check(history),
         auth::check(history),
+        vip::check(history),
         unexpected_response::check(history),
         availability::check_with(history, options.availability),
     ];

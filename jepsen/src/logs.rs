@@ -84,7 +84,7 @@ mod tests {
     fn passes(log: &str, (f, value): (&str, Value)) -> bool {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), log.replace("ENDED", EXIT_LOG_PREFIX)).unwrap();
-        let fault = Interval { f: f.into(), begin: 0, done: 0, end: None, value, index: 0 };
+        let fault = Interval { f: f.into(), begin: 0, done: 0, healing: None, end: None, value, index: 0 };
         check(&[("n1".to_owned(), file.path().to_owned())], &[fault]).valid == Validity::Valid
     }
 

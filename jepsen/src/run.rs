@@ -136,7 +136,7 @@ async fn start(plan: &Plan, faults: &[Arc<dyn Fault>], hosts: &Path) -> Result<A
             Ok(Arc::new(EtcdCluster::start(hosts, cluster).await?))
         }
         RequiredApi::Api => {
-            let started = ApiCluster::start(hosts, &cluster).await;
+            let started = ApiCluster::start(hosts, &cluster, plan.workload.needs_vip()).await;
             Ok(Arc::new(started.with_context(|| format!("start servers for workload {}", plan.workload.name()))?))
         }
     }

@@ -17,6 +17,7 @@ mod register;
 mod resource_quota;
 mod set;
 mod stream;
+mod vip;
 mod watcher;
 
 use crate::history::{Pending, Process, Recorder};
@@ -48,6 +49,11 @@ pub trait Workload: Send + Sync {
     /// The API that it needs.
     fn needs(&self) -> RequiredApi {
         RequiredApi::Store
+    }
+
+    /// Whether its servers need a virtual IP.
+    fn needs_vip(&self) -> bool {
+        false
     }
 
     /// Flags that its members are started with.
@@ -100,6 +106,7 @@ pub fn all() -> Vec<Arc<dyn Workload>> {
         Arc::new(leader_election::LeaderElection::default()),
         Arc::new(controllers::Controllers),
         Arc::new(resource_quota::ResourceQuotas::default()),
+        Arc::new(vip::Vip),
     ]
 }
 

@@ -56,6 +56,8 @@ pub(crate) struct Server {
     openapi: OpenApi,
     /// One permit for each open connection.
     connections: Arc<Semaphore>,
+    /// The local address whose connections are closed.
+    withdrawn_address: tokio::sync::watch::Sender<Option<std::net::IpAddr>>,
     /// Cancelled at shutdown.
     pub stop: CancellationToken,
 }
@@ -123,6 +125,7 @@ impl Server {
             metrics: Metrics::new(),
             openapi: OpenApi::default(),
             connections: Arc::new(Semaphore::new(config.max_connections)),
+            withdrawn_address: Default::default(),
             config,
             storage,
             authenticator,

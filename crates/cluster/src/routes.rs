@@ -61,6 +61,8 @@ pub struct RouteState {
     pub data_dir: PathBuf,
     /// The API's virtual IP, as this server was given it.
     pub vip: Option<IpAddr>,
+    /// The values of the flags that should be the same on all servers.
+    pub shared_settings: std::collections::BTreeMap<String, String>,
     /// Where and when this server saves backups.
     pub backups: BackupConfig,
     /// The API's port, the same on every server.

@@ -3,6 +3,7 @@
 
 mod announcer;
 mod election;
+mod floating;
 mod frames;
 mod guard;
 mod links;
@@ -26,6 +27,7 @@ use tricorn_client::{EventKind, Informers, Objects, Recorder, restart_on_panic};
 use tricorn_meta::IpFamily;
 
 use self::announcer::{Announcer, Notice, STEP_INTERVAL};
+pub use self::floating::{FloatingAddress, FloatingLink};
 use self::guard::Guard;
 use self::links::Marker;
 use self::services::Services;

@@ -11,6 +11,7 @@ pub mod metrics;
 mod networks;
 mod readiness;
 mod services;
+mod status;
 mod store;
 pub mod vip;
 pub mod worker;
@@ -45,6 +46,7 @@ pub async fn run(mut config: Config, stop: CancellationToken) -> Result<()> {
     let _encryption_watch = AbortOnDropHandle::new(tokio::spawn(config.api.encryption.clone().watch()));
     access::check_first_start(&config).await?;
     let listener = bind_api_port(&config).await?;
+    vip::prepare(&config).await?;
     let new_settings = || -> Result<_> {
         networks::check_settings(&config.settings)?;
         api::endpoint_address(&config, &config.settings)?;

@@ -1,8 +1,8 @@
 //! Availability checker: all members must serve within a bound after the final heal, and the majority must serve during a partition.
 //!
 //! The nemesis records `info` entries with the fault's name as `f`: `{"begin": {...}}`, optionally `{"done": {...}}` once the fault is in
-//! place, and `{"end": {...}}`. A partition that leaves a majority lists it in `begin` or `done`: `{"majority": ["s1", "s2"]}`. After the
-//! last fault the nemesis records [`HEAL`], with `{"end": {"members": ["s1", "s2"]}}` for the current membership.
+//! place, `"healing"` and `{"end": {...}}`. A partition that leaves a majority lists it in `begin` or `done`: `{"majority": ["s1", "s2"]}`.
+//! After the last fault the nemesis records [`HEAL`], with `{"end": {"members": ["s1", "s2"]}}` for the current membership.
 
 use super::kv::realtime::may_be_stale;
 use super::{Checker, Verdict};
@@ -23,6 +23,8 @@ pub enum Fault {
     Begin(Value),
     /// The fault is in place; the value describes it.
     Done(Value),
+    /// The nemesis starts to undo it.
+    Healing,
     /// The fault ends.
     End(Value),
 }
@@ -55,11 +57,24 @@ pub fn faults(history: &History) -> Vec<Interval> {
         match serde_json::from_value(entry.value.clone()) {
             Ok(Fault::Begin(value)) => {
                 open.entry(&entry.f).or_default().push(faults.len());
-                faults.push(Interval { f: entry.f.clone(), begin: entry.time, done: entry.time, end: None, value, index: entry.index });
+                faults.push(Interval {
+                    f: entry.f.clone(),
+                    begin: entry.time,
+                    done: entry.time,
+                    healing: None,
+                    end: None,
+                    value,
+                    index: entry.index,
+                });
             }
             Ok(Fault::Done(value)) => {
                 if let Some(position) = open.get(entry.f.as_str()).and_then(|places| places.last()) {
                     (faults[*position].value, faults[*position].done) = (value, entry.time);
+                }
+            }
+            Ok(Fault::Healing) => {
+                if let Some(position) = open.get(entry.f.as_str()).and_then(|places| places.last()) {
+                    faults[*position].healing = Some(entry.time);
                 }
             }
             Ok(Fault::End(_)) => {
@@ -69,7 +84,15 @@ pub fn faults(history: &History) -> Vec<Interval> {
             // An instantaneous nemesis operation.
             Err(_) => {
                 let (value, end) = (entry.value.clone(), Some(entry.time));
-                faults.push(Interval { f: entry.f.clone(), begin: entry.time, done: entry.time, end, value, index: entry.index });
+                faults.push(Interval {
+                    f: entry.f.clone(),
+                    begin: entry.time,
+                    done: entry.time,
+                    healing: end,
+                    end,
+                    value,
+                    index: entry.index,
+                });
             }
         }
     }
@@ -85,6 +108,8 @@ pub struct Interval {
     pub begin: u64,
     /// When the fault was in place.
     pub done: u64,
+    /// Until when it was certainly in place, if the history says.
+    pub healing: Option<u64>,
     /// When it ended; none if it never did.
     pub end: Option<u64>,
     /// The nemesis's description of the fault.

@@ -48,6 +48,7 @@ async fn begin(fault: &dyn Fault, cluster: &dyn System, recorder: &Recorder, rng
 /// Ends a fault, if there is one.
 async fn end(fault: Option<Arc<dyn Fault>>, cluster: &dyn System, recorder: &Recorder) -> Result<()> {
     let Some(fault) = fault else { return Ok(()) };
+    recorder.nemesis(fault.name(), &FaultEntry::Healing);
     fault.end(cluster).await.with_context(|| format!("end {}", fault.name()))?;
     recorder.nemesis(fault.name(), &FaultEntry::End(Value::Null));
     Ok(())

@@ -18,13 +18,15 @@ use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write as _;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tricorn_testbed::{Cluster, ClusterConfig, Silent, StateFile};
 
 const PORT: u16 = 6443;
+/// The last number of the virtual IP. The servers' own begin after it.
+const VIP_NUMBER: u32 = 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// The namespace of all workloads.
@@ -41,6 +43,8 @@ const RESOURCES: [(&str, &str); 6] = [
 
 /// Servers without workers.
 pub struct ApiCluster {
+    /// The API's virtual IP, if the servers have one.
+    pub vip: Option<IpAddr>,
     cluster: Cluster,
     builds: Option<Builds>,
     /// The current members.
@@ -65,7 +69,7 @@ fn persistent_dir(dir: &Path) -> PathBuf {
 
 impl ApiCluster {
     /// Starts servers in `dir` and waits until each is ready.
-    pub async fn start(dir: &Path, options: &ClusterOptions) -> Result<Self> {
+    pub async fn start(dir: &Path, options: &ClusterOptions, has_vip: bool) -> Result<Self> {
         let (true, Some(binary)) = (options.program.shimmed, options.program.command.first()) else {
             bail!("{} does not serve the Kubernetes API: use the tricorn target", options.program.name);
         };
@@ -75,6 +79,8 @@ impl ApiCluster {
         let mut config = ClusterConfig::new(&dir, binary);
         (config.servers, config.workers, config.api_port, config.subnet) = (servers, 0, 0, options.subnet);
         config.own_disks = options.own_disks;
+        let vip = has_vip.then(|| IpAddr::from(Ipv4Addr::from_bits(options.subnet.to_bits() + VIP_NUMBER)));
+        config.server_args.extend(vip.map(|vip| format!("--vip={vip}")));
         let names: Vec<String> = (1..=servers).map(|number| format!("s{number}")).collect();
         let mut shims = BTreeMap::new();
         for name in &names {
@@ -83,7 +89,7 @@ impl ApiCluster {
             shims.insert(name.clone(), shim);
         }
         let cluster = Cluster::start(config, &Silent).await?;
-        let group = Self { cluster, builds, members: RwLock::new(names), shims };
+        let group = Self { vip, cluster, builds, members: RwLock::new(names), shims };
         let client = group.connect("s1").await?;
         let namespace =
             Namespace { metadata: kube::api::ObjectMeta { name: Some(NAMESPACE.into()), ..Default::default() }, ..Default::default() };

@@ -16,6 +16,7 @@ mod objects;
 mod quota;
 mod register;
 mod resource_quota;
+mod vip;
 mod watch;
 mod wgl;
 

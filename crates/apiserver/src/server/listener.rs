@@ -8,7 +8,7 @@ use crate::http::connection::{PING_INTERVAL, PING_TIMEOUT, PermitStream, accept,
 use axum::body::Body;
 use http::{Request, Version};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -62,10 +62,26 @@ impl ApiServer {
         let task = tokio::spawn(listen(self.clone(), listener, TlsAcceptor::from(tls), stop.clone()));
         Ok(Listening { address, stop, task })
     }
+
+    /// Closes the connections to the local `address`, and new ones until the next call. Call it before the address moves to another host:
+    /// a client that waits for a watch event would not notice that.
+    pub fn withdraw_address(&self, address: Option<IpAddr>) {
+        self.server.withdrawn_address.send_replace(address);
+    }
 }
 
 async fn listen(api: ApiServer, listener: TcpListener, tls: TlsAcceptor, stop: CancellationToken) {
-    let serve = |stream, peer, permit| connection(api.clone(), stream, peer, permit, tls.clone(), stop.clone());
+    let serve = |stream: TcpStream, peer, permit| {
+        let (local, mut withdrawn) =
+            (stream.local_addr().ok().map(|local| local.ip().to_canonical()), api.server.withdrawn_address.subscribe());
+        let served = Box::pin(connection(api.clone(), stream, peer, permit, tls.clone(), stop.clone()));
+        async move {
+            tokio::select! {
+                () = served => {}
+                () = async { drop(withdrawn.wait_for(|address| address.is_some() && *address == local).await) } => {}
+            }
+        }
+    };
     let mut connections = accept(listener, &api.server.connections, &stop, serve).await;
     let finish = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(api.server.config.drain_timeout, finish).await.is_err() {

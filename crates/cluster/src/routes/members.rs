@@ -8,6 +8,7 @@ use tricorn_meta::UserInfo;
 use super::{ADMINS, JsonResult, RouteState, SharedState, authorize};
 use crate::error::ApiError;
 use crate::protocol::{MemberInfo, find_member};
+use crate::status;
 
 pub(super) async fn list_members(State(state): SharedState, Extension(user): Extension<UserInfo>) -> JsonResult<Vec<MemberInfo>> {
     authorize(&user, &[ADMINS], "see the members")?;
@@ -61,8 +62,7 @@ pub(super) async fn move_leader(
 
 /// The host of a member's first peer URL.
 pub(super) fn peer_host(entry: &tricorn_store::MemberInfo) -> Option<String> {
-    let url: http::Uri = entry.member.peer_urls.first()?.parse().ok()?;
-    Some(url.host()?.to_owned())
+    status::peer_host(&entry.member.peer_urls)
 }
 
 impl RouteState {
@@ -74,17 +74,7 @@ impl RouteState {
     }
 
     async fn members(&self) -> Result<Vec<MemberInfo>, ApiError> {
-        let members = self.store.members(true).await?;
-        let leader = self.store.leadership().borrow().leader;
-        let members = members.into_iter().map(|entry| MemberInfo {
-            id: format!("{:x}", entry.id),
-            name: entry.member.name,
-            peer_urls: entry.member.peer_urls,
-            client_urls: entry.member.client_urls,
-            learner: entry.is_learner,
-            leader: leader == Some(entry.id),
-        });
-        Ok(members.collect())
+        Ok(status::members(&self.store, true).await?)
     }
 
     /// Resolves a member name or id.

@@ -47,6 +47,7 @@ pub(super) fn route_state(store: &Store, keys: &Arc<ClusterKeys>, dir: &std::pat
         disabled: Vec::new(),
         data_dir: dir.to_owned(),
         vip: None,
+        shared_settings: Default::default(),
         backups: Default::default(),
         api_port: 6443,
     }

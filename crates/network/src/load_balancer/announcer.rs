@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tricorn_meta::IpFamily;
 
-use super::election::{Action, Election};
+use super::election::{Action, Election, LIFETIME};
 use super::frames::{self, Mac};
 use super::links::{self, Link, Links, Marker};
 use super::socket::LinkSocket;
@@ -119,7 +119,7 @@ impl Announcer {
             Action::Announce if election.is_holding() => frames::announcement(link.mac, address),
             Action::Announce => return Ok(None),
             Action::Claim | Action::Renew => {
-                links::hold(address, link.index, self.marker).await.inspect_err(|_| election.stand_by(Instant::now()))?;
+                links::hold(address, link.index, self.marker, LIFETIME).await.inspect_err(|_| election.stand_by(Instant::now()))?;
                 return Ok((action == Action::Claim).then_some(Notice::Claimed));
             }
             Action::Release => return links::release(address, link.index).await.map(|()| Some(Notice::Yielded)),

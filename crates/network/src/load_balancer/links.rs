@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::time::Duration;
 
 use futures::TryStreamExt;
 use ipnet::IpNet;
@@ -10,7 +11,6 @@ use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressMe
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use rtnetlink::{AddressMessageBuilder, Handle};
 
-use super::election::LIFETIME;
 use super::frames::Mac;
 use crate::Result;
 use crate::kernel::netlink::{error, with_route_socket};
@@ -36,6 +36,8 @@ pub(super) struct Links {
     pub(super) held: BTreeSet<(IpAddr, u32)>,
     /// All other addresses, each with its prefix and the index of its link.
     own: Vec<(IpNet, u32)>,
+    /// The indexes of the links that have ARP or neighbor discovery, with or without a carrier.
+    shared: BTreeSet<u32>,
     /// The usable links, by index.
     links: BTreeMap<u32, Link>,
     /// The kernel answers ARP on any link for the addresses of all, so a host with two links to one switch hears itself.
@@ -68,7 +70,11 @@ impl Links {
             for (message, mac) in links.iter().filter_map(|message| Some((message, mac(message)?))) {
                 let (index, flags) = (message.header.index, message.header.flags);
                 this.macs.push(mac);
-                if flags.contains(LinkFlags::Up | LinkFlags::LowerUp) && !flags.intersects(LinkFlags::NoArp | LinkFlags::Loopback) {
+                if flags.intersects(LinkFlags::NoArp | LinkFlags::Loopback) {
+                    continue;
+                }
+                this.shared.insert(index);
+                if flags.contains(LinkFlags::Up | LinkFlags::LowerUp) {
                     this.links.insert(index, Link { index, mac });
                 }
             }
@@ -77,13 +83,26 @@ impl Links {
         .await
     }
 
-    /// The link whose subnet has `address`. `None` also if the address is the host's own, or the subnet's network or broadcast address.
-    pub(super) fn link_for(&self, address: IpAddr) -> Option<Link> {
+    /// Why this host could not hold `address`, even if all its links had a carrier.
+    pub(super) fn objection(&self, address: IpAddr) -> Option<&'static str> {
         let is_special = |subnet: &IpNet| {
             subnet.prefix_len() + 1 < subnet.max_prefix_len()
                 && (address == subnet.network() || (address.is_ipv4() && address == subnet.broadcast()))
         };
-        if self.own.iter().any(|(subnet, _)| subnet.addr() == address || is_special(subnet)) {
+        if self.own.iter().any(|(subnet, _)| subnet.addr() == address) {
+            Some("it is an address of this host")
+        } else if self.own.iter().any(|(subnet, _)| is_special(subnet)) {
+            Some("it is the network or broadcast address of its subnet")
+        } else if !self.own.iter().any(|(subnet, index)| subnet.contains(&address) && self.shared.contains(index)) {
+            Some("it is in the subnet of none of this host's Ethernet links")
+        } else {
+            None
+        }
+    }
+
+    /// The link whose subnet has `address`, unless there is an [objection](Self::objection) or the link has no carrier.
+    pub(super) fn link_for(&self, address: IpAddr) -> Option<Link> {
+        if self.objection(address).is_some() {
             return None;
         }
         let subnets = self.own.iter().filter(|(subnet, index)| subnet.contains(&address) && self.links.contains_key(index));
@@ -117,11 +136,11 @@ fn message(address: IpAddr, link_index: u32) -> AddressMessageBuilder<IpAddr> {
     AddressMessageBuilder::<IpAddr>::new().ifindex(link_index).address(address, IpNet::from(address).prefix_len())
 }
 
-/// Puts `address` on a link for [`LIFETIME`], or renews it. It is deprecated and has no subnet, so the kernel does not choose it as the
-/// source of a connection. The election has already done the duplicate address detection.
-pub(super) async fn hold(address: IpAddr, link_index: u32, marker: Marker) -> Result<()> {
+/// Puts `address` on a link for `lifetime`, or renews it. It is deprecated and has no subnet, so the kernel does not choose it as the
+/// source of a connection. Duplicate address detection is left to the caller.
+pub(super) async fn hold(address: IpAddr, link_index: u32, marker: Marker, lifetime: Duration) -> Result<()> {
     let flags = if address.is_ipv6() { AddressFlags::NoPrefixRoute | AddressFlags::NoDad } else { AddressFlags::NoPrefixRoute };
-    let message = message(address, link_index).route_priority(marker.0).lifetimes(0, LIFETIME.as_secs() as u32).flags(flags).build();
+    let message = message(address, link_index).route_priority(marker.0).lifetimes(0, lifetime.as_secs() as u32).flags(flags).build();
     with_route_socket(async |handle: &Handle| {
         handle.address().replace(message.clone()).execute().await.map_err(|e| error(format!("add the address {address}"), e))
     })

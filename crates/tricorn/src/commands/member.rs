@@ -1,8 +1,9 @@
 //! `tricorn member`.
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 use tricorn_cluster::protocol::MemberInfo;
+use tricorn_cluster::status::{MemberHealth, get_report};
 
 use super::table::columns;
 use crate::admin::StoreTarget;
@@ -22,7 +23,7 @@ pub struct Args {
 
 #[derive(Subcommand)]
 enum Action {
-    /// List the members
+    /// List the members, and whether the server that answers reaches each
     List {
         /// Print as JSON
         #[arg(short, long, value_parser = ["json"])]
@@ -71,11 +72,20 @@ impl Args {
         let admin = self.target.admin().await?;
         match self.action {
             Action::List { output } => {
-                let members = admin.members().await?;
+                let report = match self.target.cluster() {
+                    Some(cluster) => get_report(&cluster.admin().await?.client).await.context("list the members")?,
+                    None => None,
+                };
+                let without_health = |member| MemberHealth { member, reachable: None };
+                let (members, has_quorum) = match report {
+                    Some(report) => (report.members, report.has_quorum),
+                    None => (admin.members().await?.into_iter().map(without_health).collect(), true),
+                };
                 match output {
                     Some(_) => println!("{}", serde_json::to_string(&members)?),
                     None => print!("{}", table(&members)),
                 }
+                ensure!(has_quorum, "the server that answered has no quorum, so this list may be out of date: see `tricorn status`");
             }
             Action::Add { name, peer_urls, learner } => {
                 print!("{}", variables(&name, &peer_urls, &admin.add(&name, &peer_urls, learner).await?));
@@ -111,15 +121,17 @@ fn variables(name: &str, peer_urls: &[String], members: &[MemberInfo]) -> String
     )
 }
 
-fn table(members: &[MemberInfo]) -> String {
-    let mut rows = vec![["NAME", "ID", "ROLE", "PEERS", "CLIENTS"].map(str::to_owned)];
-    rows.extend(members.iter().map(|member| {
+fn table(members: &[MemberHealth]) -> String {
+    let mut rows = vec![["NAME", "ID", "ROLE", "PEERS", "CLIENTS", "HEALTH"].map(str::to_owned)];
+    rows.extend(members.iter().map(|MemberHealth { member, reachable }| {
         let role = match (member.leader, member.learner) {
             (true, _) => "leader",
             (_, true) => "learner",
             _ => "voter",
         };
-        [member.name.clone(), member.id.clone(), role.to_owned(), member.peer_urls.join(","), member.client_urls.join(",")]
+        let health = reachable.map_or("unknown", |reachable| if reachable { "reachable" } else { "unreachable" });
+        let (peers, clients) = (member.peer_urls.join(","), member.client_urls.join(","));
+        [member.name.clone(), member.id.clone(), role.to_owned(), peers, clients, health.to_owned()]
     }));
     columns(&rows)
 }

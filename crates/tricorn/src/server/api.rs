@@ -90,6 +90,7 @@ pub fn api_config(
         data_dir: config.join.data_dir.clone(),
         vip: config.vip.address,
         backups: super::backup::config(config),
+        shared_settings: super::status::shared_settings(config),
         api_port: config.api_port,
     });
     Ok(api)

@@ -10,7 +10,7 @@ use tricorn_cluster::ServerCertificates;
 use tricorn_cluster::join::ServerMembership;
 use tricorn_store::Store;
 
-use super::{Config, access, backup, manifests, metrics, readiness, vip, worker};
+use super::{Config, access, backup, manifests, metrics, readiness, status, vip, worker};
 
 /// The parts of a server that is serving.
 #[derive(Clone, Copy)]
@@ -31,6 +31,7 @@ pub(super) async fn run(server: Running<'_>, stop: &CancellationToken) -> Result
         manifests::run(server, stop).boxed_local(),
         metrics::run(server, stop).boxed_local(),
         readiness::run(server, stop).boxed_local(),
+        status::run(server, stop).boxed_local(),
         vip::run(server, stop).boxed_local(),
         worker::run(server, stop).boxed_local(),
     ];
