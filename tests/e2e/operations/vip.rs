@@ -84,7 +84,7 @@ async fn one_kubeconfig_keeps_working_while_each_server_is_killed_or_cut_off() {
         let began = Instant::now();
         kill(file, name).await.unwrap();
         user.until_written(&format!("kill-{name}")).await;
-        println!("kubectl wrote {:.1?} after {name} was killed", began.elapsed());
+        eprintln!("kubectl wrote {:.1?} after {name} was killed", began.elapsed());
         start(file, name).await.unwrap();
 
         user.move_to(name).await;
