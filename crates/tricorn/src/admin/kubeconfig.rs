@@ -77,7 +77,8 @@ impl KubeconfigArgs {
 
     /// Creates a client from the kubeconfig.
     pub async fn admin(&self) -> Result<AdminClient> {
-        let (config, path) = (self.config().await?, self.path()?);
+        let (mut config, path) = (self.config().await?, self.path()?);
+        tricorn_cluster::status::bypass_missing_vip(&mut config, &path.with_file_name("")).await;
         Ok(AdminClient { client: kube::Client::try_from(config).with_context(|| format!("use {}", path.display()))? })
     }
 }
