@@ -18,15 +18,13 @@ use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write as _;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tricorn_testbed::{Cluster, ClusterConfig, Silent, StateFile};
 
 const PORT: u16 = 6443;
-/// The last number of the virtual IP. The servers' own begin after it.
-const VIP_NUMBER: u32 = 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// The namespace of all workloads.
@@ -43,8 +41,6 @@ const RESOURCES: [(&str, &str); 6] = [
 
 /// Servers without workers.
 pub struct ApiCluster {
-    /// The API's virtual IP, if the servers have one.
-    pub vip: Option<IpAddr>,
     cluster: Cluster,
     builds: Option<Builds>,
     /// The current members.
@@ -78,9 +74,7 @@ impl ApiCluster {
         let (builds, servers) = (options.builds()?, options.members);
         let mut config = ClusterConfig::new(&dir, binary);
         (config.servers, config.workers, config.api_port, config.subnet) = (servers, 0, 0, options.subnet);
-        config.own_disks = options.own_disks;
-        let vip = has_vip.then(|| IpAddr::from(Ipv4Addr::from_bits(options.subnet.to_bits() + VIP_NUMBER)));
-        config.server_args.extend(vip.map(|vip| format!("--vip={vip}")));
+        (config.own_disks, config.vip) = (options.own_disks, has_vip);
         let names: Vec<String> = (1..=servers).map(|number| format!("s{number}")).collect();
         let mut shims = BTreeMap::new();
         for name in &names {
@@ -89,12 +83,17 @@ impl ApiCluster {
             shims.insert(name.clone(), shim);
         }
         let cluster = Cluster::start(config, &Silent).await?;
-        let group = Self { vip, cluster, builds, members: RwLock::new(names), shims };
+        let group = Self { cluster, builds, members: RwLock::new(names), shims };
         let client = group.connect("s1").await?;
         let namespace =
             Namespace { metadata: kube::api::ObjectMeta { name: Some(NAMESPACE.into()), ..Default::default() }, ..Default::default() };
         Api::<Namespace>::all(client).create(&PostParams::default(), &namespace).await.context("create the namespace")?;
         Ok(group)
+    }
+
+    /// The API's virtual IP, if the servers have one.
+    pub fn vip(&self) -> Option<IpAddr> {
+        self.cluster.vip()
     }
 
     /// A server's data directory.

@@ -3,7 +3,7 @@
 use super::{RequiredApi, Worker, Workload};
 use crate::check::vip::{HOLDERS, Holders};
 use crate::history::{Process, Recorder};
-use crate::target::System;
+use crate::target::{ApiCluster, System};
 use anyhow::{Context, Result, ensure};
 use async_trait::async_trait;
 use serde_json::Value;
@@ -52,7 +52,7 @@ impl Workload for Vip {
 }
 
 async fn holders(system: &dyn System) -> Result<Holders> {
-    let (state, vip) = (system.file().read()?, system.api().and_then(|cluster| cluster.vip).context("the servers have no virtual IP")?);
+    let (state, vip) = (system.file().read()?, system.api().and_then(ApiCluster::vip).context("the servers have no virtual IP")?);
     let mut seen = Holders { holders: Vec::new(), servers: system.hosts() };
     for name in &seen.servers {
         if has_address(&state.host(name)?.netns, vip).await? {

@@ -61,7 +61,7 @@ async fn until_holders(cluster: &TestCluster, hosts: &[&str], expected: &[&str])
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_kubeconfig_keeps_working_while_each_server_is_killed_or_cut_off() {
-    let started = TestCluster::start(|config| (config.workers, config.server_args) = (0, vec![format!("--vip={VIP}")])).await;
+    let started = TestCluster::start(|config| (config.workers, config.vip) = (0, true)).await;
     let Some(cluster) = started else { return };
     let (_dump, file, tricorn) = (cluster.dump_on_failure(), cluster.file(), binary().display().to_string());
     let data = |name: &str| cluster.testbed.dir().join(name).display().to_string();
@@ -107,7 +107,7 @@ async fn one_kubeconfig_keeps_working_while_each_server_is_killed_or_cut_off() {
 
     // A new cluster is refused an unusable address before anything is created.
     let new = cluster.scratch("new");
-    for (address, words) in [("172.30.0.11", "the machine"), ("172.30.9.9", "none of this host's"), ("10.43.0.7", "Service range")] {
+    for (address, words) in [("172.30.0.1", "the machine"), ("172.30.9.9", "none of this host's"), ("10.43.0.7", "Service range")] {
         let flags = format!("--name new --advertise-address 172.30.0.100 --data-dir {} --vip {address}", new.display());
         cluster.on(CLIENT, &format!("{tricorn} server --cluster-init {flags}")).await.fails(1, &[words]);
         assert!(!new.join("pki").exists());
