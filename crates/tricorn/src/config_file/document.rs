@@ -49,7 +49,7 @@ impl Entry {
 
 impl Document {
     pub fn parse(text: &str) -> Self {
-        let lines: Vec<String> = text.replace("\r\n", "\n").split(['\n', '\r']).map(indent_with_spaces).collect();
+        let lines: Vec<String> = text.replace("\r\n", "\n").split(['\n', '\r']).map(with_plain_spaces).collect();
         let mut document = Self::default();
         let entries = read(&lines.join("\n"), 0).unwrap_or_else(|problem| {
             document.problems.push(problem);
@@ -66,10 +66,11 @@ impl Document {
     }
 }
 
-/// YAML forbids tabs in indentation, and a web page has no-break spaces there.
-fn indent_with_spaces(line: &str) -> String {
-    let text = line.trim_start_matches([' ', '\t', '\u{a0}']);
-    line[..line.len() - text.len()].replace('\t', "        ").replace('\u{a0}', " ") + text
+/// YAML forbids tabs in indentation, and text that is copied from a web page has no-break spaces.
+fn with_plain_spaces(line: &str) -> String {
+    let line = line.replace('\u{a0}', " ");
+    let text = line.trim_start_matches([' ', '\t']);
+    line[..line.len() - text.len()].replace('\t', "        ") + text
 }
 
 /// Reads each top-level key on its own, so that one broken line does not hide where the data directory is.

@@ -45,6 +45,7 @@ fn values_are_read_as_yaml_writes_them() {
     for (text, id, expected) in [
         ("name: 1.10", "name", "1.10"),
         ("name: no", "name", "no"),
+        ("name:\u{a0}a", "name", "a"),
         ("name: 0x10", "name", "0x10"),
         ("max-pods: 0x10", "max_pods", "16"),
         ("max-pods: 1_000", "max_pods", "1000"),
