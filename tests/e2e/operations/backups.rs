@@ -210,6 +210,8 @@ async fn a_failed_restore_changes_nothing_and_replace_rolls_a_server_back() {
     assert_eq!(files("d").await, before);
 
     // A snapshot is of no use without the keys.
+    std::fs::remove_file(path("d/pki/secrets.key")).unwrap();
+    tricorn(&["snapshot", "restore", &path("snapshot"), "--data-dir", &path("d")]).await.fails(1, &["lacks the secrets.key"]);
     std::fs::remove_dir_all(path("d/pki")).unwrap();
     for dir in ["d", "empty"] {
         tricorn(&["snapshot", "restore", &path("snapshot"), "--data-dir", &path(dir)]).await.fails(1, &["no server could start"]);

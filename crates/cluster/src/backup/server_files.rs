@@ -89,11 +89,13 @@ impl ServerFiles {
     }
 }
 
-/// Fails unless `dir` has the keys of the cluster that `server` belongs to.
-pub(super) fn check_keys(dir: &Path, server: &ServerFile) -> Result<()> {
+/// The keys in `dir`. Fails unless they are those of the cluster that `server` belongs to.
+pub(super) fn check_keys(dir: &Path, server: &ServerFile) -> Result<ClusterKeys> {
     let pki = dir.join("pki");
     let missing = || format!("{} lacks the cluster's keys: put back the pki/ that was saved with server.json", pki.display());
-    server.check_authority(&ClusterKeys::load(&pki)?.with_context(missing)?.ca.hash(), dir)
+    let keys = ClusterKeys::load(&pki)?.with_context(missing)?;
+    server.check_authority(&keys.ca.hash(), dir)?;
+    Ok(keys)
 }
 
 #[cfg(test)]

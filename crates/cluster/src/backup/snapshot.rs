@@ -10,18 +10,20 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
+use tricorn_registry::cluster_key_name;
 use tricorn_store::{
     Disk, InitialMember, RestoreConfig, SnapshotInfo, Store, inspect, inspect_etcd, is_etcd, put_back, restore, restore_etcd, set_aside,
 };
 
 use super::cipher::MAGIC;
 use super::server_files::check_keys;
+use crate::secrets_key::{LOST_MARKER, NAME_KEY};
 use crate::server_file::ServerFile;
 
 /// The revision bump when the clock is too far behind to use. etcd's guide recommends the same number.
 const FALLBACK_REVISION_BUMP: i64 = 1_000_000_000;
 /// Keys that only servers write, and never a client of `tricorn etcd`.
-const SERVER_KEYS: [&str; 3] = ["/tricorn/tokens/", "/tricorn/nodes/", "/tricorn/backups/"];
+const SERVER_KEYS: [&str; 4] = ["/tricorn/tokens/", "/tricorn/nodes/", "/tricorn/backups/", NAME_KEY];
 const SEARCH_CHUNK_BYTES: u64 = 1 << 20;
 
 /// A snapshot on disk.
@@ -41,14 +43,28 @@ impl SnapshotFile<'_> {
         info.with_context(|| format!("read {}", self.path.display()))
     }
 
-    /// Whether the snapshot was taken from a cluster of servers, which is useless without their keys. Both formats hold the store's keys
-    /// as they are, so a search of the bytes is enough.
+    /// Whether the snapshot was taken from a cluster of servers, and so is useless without their keys.
     pub fn is_of_servers(self) -> Result<bool> {
+        self.contains_any(&SERVER_KEYS)
+    }
+
+    /// Fails if a server would refuse to start with this snapshot and the keys in `dir`.
+    fn check_keys(self, dir: &Path, server: &ServerFile) -> Result<()> {
+        let (name, pki) = (check_keys(dir, server)?.secrets_key.as_ref().map(|key| cluster_key_name(&key.0)), dir.join("pki"));
+        let has_key = name.map_or_else(|| Ok(pki.join(LOST_MARKER).exists()), |name| self.contains_any(&[&name]))?;
+        if !has_key && self.contains_any(&[NAME_KEY])? {
+            bail!("{} lacks the secrets.key that encrypts the snapshot's Secrets: put back the pki/ that was saved with it", pki.display());
+        }
+        Ok(())
+    }
+
+    /// Both formats hold the store's keys and values as they are, so a search of the bytes finds them.
+    fn contains_any(self, texts: &[&str]) -> Result<bool> {
         let (file, mut window) = (self.open()?, Vec::new());
-        let overlap = SERVER_KEYS.iter().map(|key| key.len()).max().unwrap_or(0);
+        let overlap = texts.iter().map(|text| text.len()).max().unwrap_or(0);
         while (&file).take(SEARCH_CHUNK_BYTES).read_to_end(&mut window).with_context(|| format!("read {}", self.path.display()))? > 0 {
-            let text = String::from_utf8_lossy(&window);
-            if SERVER_KEYS.iter().any(|key| text.contains(key)) {
+            let chunk = String::from_utf8_lossy(&window);
+            if texts.iter().any(|text| chunk.contains(text)) {
                 return Ok(true);
             }
             window.drain(..window.len().saturating_sub(overlap));
@@ -75,8 +91,8 @@ impl SnapshotFile<'_> {
         min_revision_bump: i64,
     ) -> Result<SnapshotInfo> {
         // Verify before anything is moved.
-        check_keys(dir, server).context("no server could start from the result, so nothing was restored")?;
         let (revision, now) = (self.verify()?.revision, SystemTime::now());
+        self.check_keys(dir, server).context("no server could start from the result, so nothing was restored")?;
         let replaced = replaced_dir(dir, now);
         set_aside(&*disk, &replaced).with_context(|| format!("move the old store to {}", replaced.display()))?;
         let config = founder_config(server.name(), peer_urls, disk.clone(), revision_bump(revision, now).max(min_revision_bump));

@@ -8,7 +8,7 @@ use super::{Config, Running};
 
 /// The backup flags, together with the other settings that go into a backup.
 pub(super) fn config(config: &Config) -> BackupConfig {
-    BackupConfig { encryption_config: None, vip: config.vip.address, ..config.backups.clone() }
+    BackupConfig { encryption_config: config.api.encryption.path().map(Into::into), vip: config.vip.address, ..config.backups.clone() }
 }
 
 /// Runs until `stop` is cancelled.
