@@ -117,7 +117,11 @@ async fn one_command_restores_a_destroyed_cluster_from_s3() {
 
     // The schedule goes on without the first leader, on each disk and in the bucket.
     a.destroy().await;
-    until("a write without the first leader", TIMEOUT, async || b.kubectl("create configmap last --from-literal=a=b").await.result()).await;
+    until("a write without the first leader", TIMEOUT, async || {
+        b.kubectl("create configmap last --from-literal=a=b").await;
+        b.kubectl("get configmap last").await.result()
+    })
+    .await;
     let objects = b.objects().await;
     let revision = b.kubectl("create serviceaccount marker -o jsonpath={.metadata.resourceVersion}").await.ok().parse().unwrap();
     for location in [&path("b/backups"), &path("c/backups"), PREFIX] {
@@ -125,7 +129,6 @@ async fn one_command_restores_a_destroyed_cluster_from_s3() {
     }
     b.destroy().await;
     c.destroy().await;
-    let old_backups = list(PREFIX, &access).await;
 
     let (secret_flag, new_dir) = (format!("--backup-secret-file={}", path("secret")), path("parent/new"));
     let refused = async |location: &str, flags: &[&str], words: &[&str]| {
@@ -143,8 +146,9 @@ async fn one_command_restores_a_destroyed_cluster_from_s3() {
     refused(PREFIX, &access, &["the backup secret is wrong"]).await;
     std::fs::write(path("secret"), format!("\u{feff}{}\r\n", secret.trim())).unwrap();
 
+    let old_backups = list(PREFIX, &access).await;
     let restore = [&["restore", PREFIX, "--foreground", &secret_flag], &access[..]].concat();
-    let flags = [&["--backup-s3", PREFIX, "--backup-retention=1"], &access[..]].concat();
+    let flags = [&["--backup-s3", PREFIX, "--backup-interval=0", "--backup-retention=1"], &access[..]].concat();
     let new = Server::start(path("new").into(), "127.0.0.2", &restore, &flags).await;
     assert_eq!(objects.difference(&new.objects().await).collect::<Vec<_>>(), Vec::<&String>::new());
     let second = new.join("second", &[&encryption]).await;
