@@ -53,8 +53,8 @@ pub(crate) struct BootstrapConfig {
     pub advertise_port: u16,
     /// The cluster IP of the `kubernetes` Service. `None` if the primary Service range has no addresses.
     pub service_address: Option<IpAddr>,
-    /// The ConfigMap that tells aggregated servers how to authenticate requests.
-    pub extension_authentication: Option<Value>,
+    /// Makes the ConfigMap that tells aggregated servers how to authenticate requests, from the CAs of the moment.
+    pub extension_authentication: Option<Box<dyn Fn() -> Value + Send + Sync>>,
     pub runtime_config: RuntimeConfig,
 }
 
@@ -82,10 +82,8 @@ impl Bootstrap {
     pub(crate) fn spawn(self: &Arc<Self>, tasks: &mut Tasks) {
         tasks.spawn("bootstrap objects", self, ensure_all);
         // Without its FlowSchema, a system component would compete with ordinary users.
-        tasks.spawn("flow control objects", self, |bootstrap| reconcile_periodically(bootstrap, defaults::all(), FLOW_INTERVAL));
-        tasks.spawn("essential objects", self, |bootstrap| {
-            reconcile_periodically(bootstrap.clone(), objects::essential(&bootstrap), ESSENTIAL_INTERVAL)
-        });
+        tasks.spawn("flow control objects", self, |bootstrap| reconcile_periodically(bootstrap, |_| defaults::all(), FLOW_INTERVAL));
+        tasks.spawn("essential objects", self, |bootstrap| reconcile_periodically(bootstrap, objects::essential, ESSENTIAL_INTERVAL));
         tasks.spawn("endpoint reconciler", self, endpoints::run);
         tasks.spawn("APIService registration", self, api_services::run);
         tasks.spawn("identity lease renewal", self, identity::renew_lease);
@@ -134,10 +132,10 @@ async fn ensure_each<'a>(bootstrap: &Bootstrap, objects: Vec<&'a Value>) -> Vec<
 }
 
 /// Restores `objects` at every `interval`.
-async fn reconcile_periodically(bootstrap: Arc<Bootstrap>, objects: Vec<Value>, interval: Duration) {
+async fn reconcile_periodically(bootstrap: Arc<Bootstrap>, objects: fn(&Bootstrap) -> Vec<Value>, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
-        reconcile(&bootstrap, &objects).await;
+        reconcile(&bootstrap, &objects(&bootstrap)).await;
     }
 }
 

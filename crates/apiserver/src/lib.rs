@@ -55,5 +55,5 @@ pub use discovery::version::KUBERNETES_VERSION;
 pub use filters::cors::AllowedOrigin;
 pub use handlers::RuntimeConfig;
 pub use metrics::MetricsSource;
-pub use server::{ApiServer, ApiServerConfig, FrontProxy, Listening, LocalService, TokenOptions};
+pub use server::{ApiServer, ApiServerConfig, ExtensionAuthorities, FrontProxy, Listening, LocalService, TokenOptions};
 pub use tricorn_admission::PluginSelection;

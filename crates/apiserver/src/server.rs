@@ -9,7 +9,7 @@ mod listener;
 mod local;
 mod router;
 
-pub use config::{ApiServerConfig, FrontProxy, TokenOptions};
+pub use config::{ApiServerConfig, ExtensionAuthorities, FrontProxy, TokenOptions};
 pub use listener::Listening;
 pub use local::LocalService;
 
@@ -87,10 +87,12 @@ impl Server {
             advertise_address: config.advertise_address,
             advertise_port: config.advertise_port,
             service_address: allocator.first(),
-            extension_authentication: config
-                .front_proxy
-                .as_ref()
-                .map(|proxy| front_proxy::config_map(&proxy.client_ca_pem, &proxy.ca_pem, FrontProxy::CLIENT_NAME)),
+            extension_authentication: config.front_proxy.clone().map(|proxy| {
+                Box::new(move || {
+                    let trusted = proxy.authorities.borrow();
+                    front_proxy::config_map(&trusted.client_ca_pem, &trusted.ca_pem, FrontProxy::CLIENT_NAME)
+                }) as _
+            }),
             runtime_config: config.runtime_config.clone(),
         };
         let admission = Admission::new(storage.clone(), authorization.clone(), &egress, &config.admission_plugins);

@@ -6,14 +6,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
-use tricorn_apiserver::FrontProxy;
+use tokio::sync::watch;
+use tricorn_apiserver::{ExtensionAuthorities, FrontProxy};
 use tricorn_client::{ClientIdentity, RemoteConfig, Servers, remote};
 use tricorn_net::Backoff;
 use tricorn_pki::files::{read, read_identity, write_identity, write_private};
-use tricorn_pki::{Authority, Credentials, Kubeconfig, Profile, RotatingIdentity, certificate_info};
+use tricorn_pki::{Authorities, Authority, Credentials, Kubeconfig, Profile, RotatingIdentity, ServiceAccountKey, certificate_info};
 
-use crate::keys::ClusterKeys;
-use crate::protocol::RENEW_BEFORE;
+use crate::keys::{ClusterKeys, KeySet};
+use crate::protocol::{RENEW_BEFORE, Rotation};
 
 const MAX_CHECK_INTERVAL: Duration = Duration::from_hours(1);
 /// The delay of the first renewal check after startup. It doubles up to [`MAX_CHECK_INTERVAL`].
@@ -55,9 +56,9 @@ impl ServerNames {
     }
 }
 
-/// The certificates of one server. Renewal replaces them without closing open connections.
+/// The certificates of one server, and the cluster's keys. Renewal and rotation replace them without closing open connections.
 pub struct ServerCertificates {
-    keys: Arc<ClusterKeys>,
+    keys: watch::Sender<Arc<ClusterKeys>>,
     /// The server's data directory.
     data_dir: PathBuf,
     /// The server URL in the administrator's kubeconfig.
@@ -73,6 +74,13 @@ pub struct ServerCertificates {
     pub kubelet_client: Arc<RotatingIdentity>,
     /// The client certificate for connections to extension API servers.
     pub front_proxy_client: Arc<RotatingIdentity>,
+    /// Verifies clients of the API, and kubelets.
+    pub authorities: Arc<Authorities>,
+    /// Verifies members and clients of the store.
+    pub etcd_authorities: Arc<Authorities>,
+    /// Signs and verifies service account tokens.
+    pub service_account: Arc<ServiceAccountKey>,
+    extension_authorities: watch::Sender<ExtensionAuthorities>,
 }
 
 /// The file name of each certificate.
@@ -84,26 +92,64 @@ impl ServerCertificates {
         let pki = data_dir.join("pki");
         issue_certificates(&keys, &pki, &names, Renewal::Due)?;
         // A server whose disk is full must still start.
-        if let Err(error) = keys.complete_files(&pki) {
+        if let Err(error) = keys.update_files(&pki) {
             tracing::warn!(error = format!("{error:#}"), "failed to write a file of the cluster's keys");
         }
         let rotating = |name: &str| -> Result<_> { Ok(RotatingIdentity::new(&read_identity(&pki, name)?)?) };
-        Ok(Self {
+        let certificates = Self {
             server: rotating("server")?,
             peer: rotating("peer")?,
             kubelet_client: rotating("kubelet-client")?,
             front_proxy_client: rotating("front-proxy-client")?,
-            keys,
+            authorities: Authorities::new(&keys.trusted_ca_pem())?,
+            etcd_authorities: Authorities::new(keys.etcd_ca.certificate_pem())?,
+            // A copy, because it is replaced in place.
+            service_account: Arc::new(ServiceAccountKey::from_pem(&keys.service_account.private_pem())?),
+            extension_authorities: watch::Sender::default(),
+            keys: watch::Sender::new(keys.clone()),
             data_dir: data_dir.to_owned(),
             api_url,
             names,
             write_lock: Mutex::default(),
-        })
+        };
+        certificates.trust(&keys)?;
+        Ok(certificates)
     }
 
     /// The cluster's current keys. A rotation replaces them, so do not keep the result.
     pub fn keys(&self) -> Arc<ClusterKeys> {
-        self.keys.clone()
+        self.keys.borrow().clone()
+    }
+
+    /// Tells of each phase of a rotation, once this server is in it.
+    pub fn watch_keys(&self) -> watch::Receiver<Arc<ClusterKeys>> {
+        self.keys.subscribe()
+    }
+
+    /// Saves and uses the keys of `rotation`, which may need the `received` ones. Does nothing if this server is already that far.
+    pub(crate) fn follow(&self, rotation: &Rotation, received: Option<&KeySet>) -> Result<()> {
+        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.keys();
+        if current.rotation.as_ref().is_some_and(|own| own == rotation || own.position() > rotation.position()) {
+            return Ok(());
+        }
+        let keys = current.at(rotation, received).context("this server lacks the keys of the rotation")?;
+        keys.update_files(&self.data_dir.join("pki"))?;
+        self.trust(&keys)?;
+        self.renew_with(&keys, Renewal::Due)?;
+        self.keys.send_replace(Arc::new(keys));
+        tracing::info!(phase = ?rotation.phase, "entered a phase of the rotation of the cluster's keys");
+        Ok(())
+    }
+
+    /// Makes all verifiers accept `keys`, and no others.
+    fn trust(&self, keys: &ClusterKeys) -> Result<()> {
+        self.authorities.replace(&keys.trusted_ca_pem())?;
+        self.etcd_authorities.replace(&keys.trusted_pem(|keys| &keys.etcd_ca))?;
+        self.service_account.replace(&keys.service_account, keys.other.as_ref().map(|other| &*other.service_account));
+        let (ca_pem, client_ca_pem) = (keys.trusted_pem(|keys| &keys.front_proxy_ca), keys.trusted_ca_pem());
+        self.extension_authorities.send_replace(ExtensionAuthorities { ca_pem, client_ca_pem });
+        Ok(())
     }
 
     /// A client of the API at `url` that authenticates as an administrator for the next hour. It is for requests to other servers.
@@ -137,14 +183,19 @@ impl ServerCertificates {
 
     fn renew(&self, which: Renewal) -> Result<()> {
         let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        self.renew_with(&self.keys(), which)
+    }
+
+    /// The caller holds `write_lock`.
+    fn renew_with(&self, keys: &ClusterKeys, which: Renewal) -> Result<()> {
         let pki = self.data_dir.join("pki");
-        for name in issue_certificates(&self.keys, &pki, &self.names, which)? {
+        for name in issue_certificates(keys, &pki, &self.names, which)? {
             tracing::info!(certificate = name, "renewed a certificate");
         }
         for (name, identity) in self.in_use() {
             identity.replace(&read_identity(&pki, name)?)?;
         }
-        self.write_kubeconfig()
+        self.write_kubeconfig_with(keys)
     }
 
     /// The certificates that are held in memory, by file name.
@@ -159,19 +210,20 @@ impl ServerCertificates {
 
     /// What the API server needs to proxy requests to extension API servers.
     pub fn front_proxy(&self) -> FrontProxy {
-        FrontProxy {
-            ca_pem: self.keys.front_proxy_ca.certificate_pem().to_owned(),
-            client_ca_pem: self.keys.ca.certificate_pem().to_owned(),
-            identity: self.front_proxy_client.clone(),
-        }
+        FrontProxy { authorities: self.extension_authorities.subscribe(), identity: self.front_proxy_client.clone() }
     }
 
     /// Writes the administrator's kubeconfig to the data directory.
     pub fn write_kubeconfig(&self) -> Result<()> {
+        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        self.write_kubeconfig_with(&self.keys())
+    }
+
+    fn write_kubeconfig_with(&self, keys: &ClusterKeys) -> Result<()> {
         let kubeconfig = Kubeconfig {
             cluster: "tricorn".into(),
             server: self.api_url.clone(),
-            authority_pem: self.keys.ca.certificate_pem().to_owned(),
+            authority_pem: keys.trusted_ca_pem(),
             user: "admin".into(),
             credentials: Credentials::Certificate(read_identity(&self.data_dir.join("pki"), "admin")?),
             namespace: None,
@@ -282,10 +334,10 @@ mod tests {
         keys.save(&pki).unwrap();
         let front_proxy = issued(&keys, dir.path(), &[]).front_proxy();
         let loaded = ClusterKeys::load(&pki).unwrap().unwrap();
-        assert_eq!(loaded.front_proxy_ca.certificate_pem(), front_proxy.ca_pem);
+        assert_eq!(loaded.front_proxy_ca.certificate_pem(), front_proxy.authorities.borrow().ca_pem);
         for name in CERTIFICATES {
             let certificate = read_identity(&pki, name).unwrap().certificate_pem;
-            let issuers = [&*loaded.ca, &loaded.etcd_ca, &loaded.front_proxy_ca].map(|authority| authority.has_issued(&certificate));
+            let issuers = [&loaded.ca, &loaded.etcd_ca, &loaded.front_proxy_ca].map(|authority| authority.has_issued(&certificate));
             assert_eq!(issuers == [false, false, true], name == "front-proxy-client", "{name}");
         }
         let client = certificate_info(&read_identity(&pki, "front-proxy-client").unwrap().certificate_pem).unwrap();

@@ -1,5 +1,7 @@
 //! The JSON requests and responses of the routes under `/tricorn/v1/`, shared by servers, joining nodes and the command line.
 
+mod rotation;
+
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -10,6 +12,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tricorn_pki::SymmetricKey;
 use tricorn_proto::etcdserverpb::AlarmMember;
+
+pub use rotation::{
+    FinishRotationRequest, FormerKeys, KeySetPem, RotatedKeysPem, Rotation, RotationPhase, RotationScope, RotationStatus,
+    StartRotationRequest, WorkerTrust,
+};
 
 /// The prefix of every route.
 pub const BASE_PATH: &str = "/tricorn/v1";
@@ -45,16 +52,12 @@ impl JoinServerRequest {
 /// Everything a new server needs, including all of the cluster's private keys. Sent only over TLS, to the holder of a server token.
 #[derive(Serialize, Deserialize)]
 pub struct JoinServerResponse {
-    /// The cluster CA's certificate (PEM). It signs for servers, nodes and users.
-    pub ca_crt: String,
-    /// The cluster CA's private key.
-    pub ca_key: String,
-    /// The etcd CA's certificate (PEM). It signs for store members and etcd clients.
-    pub etcd_ca_crt: String,
-    /// The etcd CA's private key.
-    pub etcd_ca_key: String,
-    /// The private key that signs service account tokens.
-    pub service_account_key: String,
+    /// The keys that sign.
+    #[serde(flatten)]
+    pub signing: KeySetPem,
+    /// The rest of the keys, if the cluster has begun a rotation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotated: Option<RotatedKeysPem>,
     /// The key for Secrets at rest, if the cluster has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secrets_key: Option<SymmetricKey>,
@@ -155,8 +158,11 @@ pub struct JoinAgentRequest {
 /// The certificates and settings of an agent.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct JoinAgentResponse {
-    /// The cluster CA's certificate (PEM).
+    /// The cluster CA's certificate (PEM). During a rotation it is the old one, since agents of earlier releases refuse a bundle.
     pub ca_crt: String,
+    /// Supersedes `ca_crt`. Servers of earlier releases do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trust: Option<WorkerTrust>,
     /// The kubelet's client certificate: user `system:node:NAME`, group `system:nodes`.
     pub node_crt: String,
     /// The kubelet's serving certificate.

@@ -14,7 +14,7 @@ use tricorn_registry::{Store, prefix_end};
 use crate::protocol::TokenInfo;
 
 /// Outside `/registry`, so the Kubernetes API cannot read them.
-const KEY_PREFIX: &str = "/tricorn/tokens/";
+pub(crate) const KEY_PREFIX: &str = "/tricorn/tokens/";
 /// A token's id is this many hexadecimal digits of its secret's hash.
 const ID_DIGITS: usize = 10;
 /// An expired token stays listed this long. The next `create` after that deletes it.

@@ -39,6 +39,8 @@ pub struct Config {
     pub reserved: Reserved,
     /// Signs the tokens in Secrets. Without it, they get none.
     pub service_account_key: Option<Arc<ServiceAccountKey>>,
+    /// The ids of the keys that `service_account_key` has replaced. Their tokens in Secrets are signed again.
+    pub former_token_keys: Vec<String>,
     /// The networks that the nodes' pod CIDRs are allocated from: one, or one of each family with the primary first.
     pub cluster_ranges: Vec<IpNet>,
     /// How long a node may send no heartbeat before its conditions become Unknown.
@@ -60,6 +62,7 @@ impl Default for Config {
             ca: None,
             reserved: Reserved::default(),
             service_account_key: None,
+            former_token_keys: Vec::new(),
             cluster_ranges: vec![IpNet::new_assert([10, 42, 0, 0].into(), 16)],
             node_monitor_grace: Duration::from_secs(40),
             node_monitor_period: Duration::from_secs(5),

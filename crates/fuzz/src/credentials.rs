@@ -7,8 +7,8 @@ use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use tricorn_pki::{
-    Authority, Claims, JoinToken, KeyUsages, Profile, Role, ServiceAccountKey, SigningRequest, Verifier, certificate_info,
-    public_key_from_pem, subject,
+    Authority, Claims, JoinToken, KeyUsages, Profile, Role, ServiceAccountKey, SigningRequest, Verifier, certificate_info, public_key_hash,
+    subject,
 };
 use tricorn_registry::ContinueToken;
 
@@ -58,7 +58,7 @@ pub fn certificate(bytes: &[u8]) -> bool {
         signed.is_some_and(|signed| signed.is_ok()),
         subject(bytes).is_ok(),
         certificate_info(&pem("CERTIFICATE")).is_ok(),
-        public_key_from_pem(&pem("PUBLIC KEY")).is_ok(),
+        public_key_hash(&pem("PUBLIC KEY")).is_ok(),
     ];
     accepted.contains(&true)
 }

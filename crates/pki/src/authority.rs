@@ -89,6 +89,8 @@ pub struct Authority {
     certificate_pem: String,
     certificate_der: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
+    /// Follows every certificate that this CA issues. Empty, or the result of [`Self::cross_sign`].
+    cross_certificate_pem: String,
 }
 
 impl std::fmt::Debug for Authority {
@@ -98,6 +100,10 @@ impl std::fmt::Debug for Authority {
 }
 
 impl Authority {
+    fn new(certificate_pem: String, certificate_der: CertificateDer<'static>, issuer: Issuer<'static, KeyPair>) -> Self {
+        Self { certificate_pem, certificate_der, issuer, cross_certificate_pem: String::new() }
+    }
+
     /// Generates a CA with a new key, valid from shortly before `now` for `lifetime`.
     pub fn create(common_name: &str, now: SystemTime, lifetime: Duration) -> Result<Self, Error> {
         let what = || format!("certificate authority {common_name:?}");
@@ -105,7 +111,7 @@ impl Authority {
         let mut params = authority_params(common_name)?;
         set_validity(&mut params, now, lifetime);
         let certificate = params.self_signed(&key).map_err(|error| Error::create(what(), error))?;
-        Ok(Self { certificate_pem: certificate.pem(), certificate_der: certificate.der().clone(), issuer: Issuer::new(params, key) })
+        Ok(Self::new(certificate.pem(), certificate.der().clone(), Issuer::new(params, key)))
     }
 
     /// A separate root CA with the same validity, whose key is derived from this CA's key and `common_name`. Neither CA's certificates are
@@ -113,11 +119,37 @@ impl Authority {
     pub fn derive(&self, common_name: &str) -> Result<Self, Error> {
         let what = || format!("certificate authority {common_name:?}");
         let key = DerivedKey::new(self.issuer.key(), common_name).map_err(|error| Error::create(what(), error))?;
-        let own = parse(&self.certificate_der)?;
-        let mut params = authority_params(common_name)?;
-        (params.not_before, params.not_after) = (own.validity().not_before.to_datetime(), own.validity().not_after.to_datetime());
+        let params = self.params_with_same_validity(common_name)?;
         let certificate = params.self_signed(&key).map_err(|error| Error::create(what(), error))?;
-        Ok(Self { certificate_pem: certificate.pem(), certificate_der: certificate.der().clone(), issuer: Issuer::new(params, key.pair) })
+        Ok(Self::new(certificate.pem(), certificate.der().clone(), Issuer::new(params, key.pair)))
+    }
+
+    fn params_with_same_validity(&self, common_name: &str) -> Result<CertificateParams, Error> {
+        let (own, mut params) = (parse(&self.certificate_der)?, authority_params(common_name)?);
+        (params.not_before, params.not_after) = (own.validity().not_before.to_datetime(), own.validity().not_after.to_datetime());
+        Ok(params)
+    }
+
+    /// Certifies the name and key of `successor` as an intermediate CA (PEM). With it, a client that trusts only this CA accepts what
+    /// `successor` issues. It gives this CA no standing with those who trust only `successor`.
+    pub fn cross_sign(&self, successor: &Self) -> Result<String, Error> {
+        let name = crate::subject(&successor.certificate_der)?.common_name;
+        let mut params = successor.params_with_same_validity(&name)?;
+        // Without it, OpenSSL takes a certificate whose subject equals its issuer for self-signed.
+        params.use_authority_key_identifier_extension = true;
+        let certificate = params.signed_by(successor.issuer.key(), &self.issuer);
+        Ok(certificate.map_err(|error| Error::create(format!("cross certificate for {name:?}"), error))?.pem())
+    }
+
+    /// The same CA, which appends `pem` from [`Self::cross_sign`] to every certificate that it issues.
+    #[must_use]
+    pub fn with_cross_certificate(self, pem: &str) -> Self {
+        Self { cross_certificate_pem: pem.to_owned(), ..self }
+    }
+
+    /// What was given to [`Self::with_cross_certificate`], or nothing.
+    pub fn cross_certificate_pem(&self) -> &str {
+        &self.cross_certificate_pem
     }
 
     /// A secret of 256 bits in hexadecimal, derived from this CA's key and `purpose` with HKDF-SHA256.
@@ -137,7 +169,7 @@ impl Authority {
         }
         let issuer =
             Issuer::from_ca_cert_der(&certificate_der, key).map_err(|error| Error::read("certificate authority's certificate", error))?;
-        Ok(Self { certificate_pem: certificate_pem.to_owned(), certificate_der, issuer })
+        Ok(Self::new(certificate_pem.to_owned(), certificate_der, issuer))
     }
 
     /// The CA certificate (PEM).
@@ -167,7 +199,7 @@ impl Authority {
         let what = || format!("certificate for {:?}", profile.common_name);
         let key = key_pair().map_err(|error| Error::create(what(), error))?;
         let certificate = self.params(profile, now)?.signed_by(&key, &self.issuer).map_err(|error| Error::create(what(), error))?;
-        Ok(Identity { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() })
+        Ok(Identity { certificate_pem: certificate.pem() + &self.cross_certificate_pem, key_pem: key.serialize_pem() })
     }
 
     fn params(&self, profile: &Profile, now: SystemTime) -> Result<CertificateParams, Error> {
@@ -193,7 +225,7 @@ impl Authority {
         let params = self.params(profile, now)?;
         let certificate = params.signed_by(&key, &self.issuer);
         certificate
-            .map(|certificate| certificate.pem())
+            .map(|certificate| certificate.pem() + &self.cross_certificate_pem)
             .map_err(|error| Error::create(format!("certificate for {:?}", profile.common_name), error))
     }
 
@@ -204,7 +236,8 @@ impl Authority {
         if end <= validity.start {
             return Err(Error::create("certificate for a signing request", "the certificate authority has expired"));
         }
-        request.certificate(usages, validity.start..end, &parse(&self.certificate_der)?, self.issuer.key())
+        Ok(request.certificate(usages, validity.start..end, &parse(&self.certificate_der)?, self.issuer.key())?
+            + &self.cross_certificate_pem)
     }
 }
 

@@ -36,9 +36,7 @@ pub use pair::{first_key, key_pair_error};
 pub use provider::provider;
 pub use request::{SigningRequest, check_issued};
 pub use requested::{AlternativeNames, KeyUsages, VerifiedRequest, new_request, was_requested};
-pub use service_account::{
-    Claims, KubernetesClaims, LegacyClaims, Reference, ServiceAccountKey, TokenError, Verifier, public_key_from_pem,
-};
+pub use service_account::{Claims, KubernetesClaims, LegacyClaims, Reference, ServiceAccountKey, TokenError, Verifier, token_key_id};
 pub use symmetric::SymmetricKey;
 pub use tls::{ClientAuth, RotatingIdentity, TlsPolicy, client_config, server_config};
 pub use unverified::unverified_client_config;

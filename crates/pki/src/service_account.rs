@@ -1,5 +1,7 @@
 //! Signs and verifies service account tokens (JWTs), and publishes the key set with which OIDC clients verify them.
 
+use std::sync::{Arc, PoisonError, RwLock};
+
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
@@ -98,6 +100,8 @@ impl LegacyClaims {
     pub const LAST_USED_LABEL: &str = "kubernetes.io/legacy-token-last-used";
     /// The Secret's label with the date since which the token is refused, because it was unused for too long.
     pub const INVALID_SINCE_LABEL: &str = "kubernetes.io/legacy-token-invalid-since";
+    /// The Secret's annotation with the SHA-256 of the token that a key rotation replaced. That token works until its key is dropped.
+    pub const REPLACED_ANNOTATION: &str = "tricorn.dev/replaced-token-sha256";
 
     /// The claims for a token of `account` in the Secret called `secret`.
     pub fn new(namespace: &str, account: Reference, secret: &str) -> Self {
@@ -142,23 +146,41 @@ fn quoted(texts: &[String]) -> String {
     format!("[{}]", texts.iter().map(|text| format!("{text:?}")).collect::<Vec<_>>().join(" "))
 }
 
-/// A key that signs tokens (ECDSA P-256, ES256).
-pub struct ServiceAccountKey {
-    pair: KeyPair,
-    signer: EncodingKey,
-    id: String,
+/// The key that signs tokens (ECDSA P-256, ES256). It can be replaced at runtime, and its verifiers follow.
+#[derive(Debug)]
+pub struct ServiceAccountKey(Arc<SharedKeys>);
+
+/// The signing key, and during a rotation a second key whose tokens are accepted too.
+struct SharedKeys(RwLock<(Arc<Key>, Option<Arc<Key>>)>);
+
+impl SharedKeys {
+    fn signing(&self) -> Arc<Key> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).0.clone()
+    }
+
+    fn accepted(&self) -> impl Iterator<Item = Arc<Key>> + use<> {
+        let (signing, other) = self.0.read().unwrap_or_else(PoisonError::into_inner).clone();
+        std::iter::once(signing).chain(other)
+    }
 }
 
-impl std::fmt::Debug for ServiceAccountKey {
+impl std::fmt::Debug for SharedKeys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ServiceAccountKey").field("id", &self.id).finish_non_exhaustive()
+        f.debug_list().entries(self.accepted().map(|key| key.id.clone())).finish()
     }
+}
+
+struct Key {
+    pair: KeyPair,
+    private: EncodingKey,
+    public: DecodingKey,
+    id: String,
 }
 
 impl ServiceAccountKey {
     /// Generates a new key.
     pub fn create() -> Result<Self, Error> {
-        Self::from_pair(key_pair().map_err(|error| Error::create("service account key", error))?)
+        Ok(Self::from_pair(key_pair().map_err(|error| Error::create("service account key", error))?))
     }
 
     /// Loads a key from the output of [`Self::private_pem`].
@@ -167,74 +189,59 @@ impl ServiceAccountKey {
         if pair.algorithm() != &rcgen::PKCS_ECDSA_P256_SHA256 {
             return Err(Error::read("service account key", "only ECDSA P-256 keys are supported"));
         }
-        Self::from_pair(pair)
+        Ok(Self::from_pair(pair))
     }
 
-    fn from_pair(pair: KeyPair) -> Result<Self, Error> {
-        let signer = EncodingKey::from_ec_der(pair.serialized_der());
-        let id = key_id(&pair.subject_public_key_info());
-        Ok(Self { pair, signer, id })
+    fn from_pair(pair: KeyPair) -> Self {
+        let (private, public) = (EncodingKey::from_ec_der(pair.serialized_der()), DecodingKey::from_ec_der(pair.public_key_raw()));
+        let id = URL_SAFE_NO_PAD.encode(Sha256::digest(pair.subject_public_key_info()));
+        Self(Arc::new(SharedKeys(RwLock::new((Arc::new(Key { pair, private, public, id }), None)))))
+    }
+
+    /// Signs with the key of `signing` from now on. Verifiers accept only its tokens and those of `also_accepted`.
+    pub fn replace(&self, signing: &Self, also_accepted: Option<&Self>) {
+        let signing = signing.0.signing();
+        let other = also_accepted.map(|other| other.0.signing()).filter(|other| other.id != signing.id);
+        *self.0.0.write().unwrap_or_else(PoisonError::into_inner) = (signing, other);
     }
 
     /// The private key (PKCS#8 PEM).
     pub fn private_pem(&self) -> String {
-        self.pair.serialize_pem()
+        self.0.signing().pair.serialize_pem()
     }
 
     /// The public key (PEM), for servers that only check tokens.
     pub fn public_pem(&self) -> String {
-        self.pair.public_key_pem()
+        self.0.signing().pair.public_key_pem()
     }
 
     /// The key id (`kid`) in the header of its tokens.
-    pub fn id(&self) -> &str {
-        &self.id
+    pub fn id(&self) -> String {
+        self.0.signing().id.clone()
     }
 
     /// Returns a signed token with `claims`, which are [`Claims`] or [`LegacyClaims`].
     pub fn sign(&self, claims: &impl Serialize) -> Result<String, Error> {
-        let mut header = Header::new(Algorithm::ES256);
+        let (key, mut header) = (self.0.signing(), Header::new(Algorithm::ES256));
         header.typ = None;
-        header.kid = Some(self.id.clone());
-        jsonwebtoken::encode(&header, claims, &self.signer).map_err(|error| Error::create("service account token", error))
+        header.kid = Some(key.id.clone());
+        jsonwebtoken::encode(&header, claims, &key.private).map_err(|error| Error::create("service account token", error))
     }
 
     /// A verifier for the tokens of this key.
     pub fn verifier(&self, issuers: Vec<String>) -> Verifier {
-        Verifier { keys: vec![VerifyingKey::new(self.pair.public_key_raw(), self.id.clone())], issuers }
+        Verifier { keys: self.0.clone(), issuers }
     }
 }
 
-/// One public key.
-#[derive(Clone, Debug)]
-struct VerifyingKey {
-    id: String,
-    /// Both coordinates, uncompressed, without the leading 4.
-    point: Vec<u8>,
-    key: DecodingKey,
-}
-
-impl VerifyingKey {
-    fn new(raw: &[u8], id: String) -> Self {
-        Self { id, point: raw.get(1..).unwrap_or_default().to_vec(), key: DecodingKey::from_ec_der(raw) }
-    }
-}
-
-/// Checks tokens against one or more keys.
+/// Checks tokens against the current keys of a [`ServiceAccountKey`].
 #[derive(Clone, Debug)]
 pub struct Verifier {
-    keys: Vec<VerifyingKey>,
+    keys: Arc<SharedKeys>,
     issuers: Vec<String>,
 }
 
 impl Verifier {
-    /// Also accepts the tokens of another public key (PEM), as during a key rotation.
-    pub fn add_public_pem(&mut self, public_pem: &str) -> Result<(), Error> {
-        let (raw, id) = public_key_from_pem(public_pem)?;
-        self.keys.push(VerifyingKey::new(&raw, id));
-        Ok(())
-    }
-
     /// Checks signature, issuer, times and audience of `token`; `now` in Unix seconds. One of `audiences` must be among the
     /// token's. Whether service account, pod and node still exist is for the caller to look up.
     pub fn verify(&self, token: &str, now: i64, audiences: &[String]) -> Result<Claims, TokenError> {
@@ -269,8 +276,8 @@ impl Verifier {
         validation.validate_exp = false;
         validation.validate_aud = false;
         let mut last = TokenError::Invalid("signed by a key that is not known".to_owned());
-        for key in self.keys.iter().filter(|key| id.is_none_or(|id| id == key.id)) {
-            match jsonwebtoken::decode::<C>(token, &key.key, &validation) {
+        for key in self.keys.accepted().filter(|key| id.is_none_or(|id| id == key.id)) {
+            match jsonwebtoken::decode::<C>(token, &key.public, &validation) {
                 Ok(data) => return Ok(data.claims),
                 Err(error) => last = TokenError::Invalid(error.to_string()),
             }
@@ -282,9 +289,11 @@ impl Verifier {
     pub fn key_set(&self) -> Value {
         let keys: Vec<Value> = self
             .keys
-            .iter()
+            .accepted()
             .map(|key| {
-                let (x, y) = key.point.split_at(key.point.len() / 2);
+                // An uncompressed point: the byte 4, and both coordinates.
+                let point = key.pair.public_key_raw().get(1..).unwrap_or_default();
+                let (x, y) = point.split_at(point.len() / 2);
                 json!({
                     "use": "sig", "kty": "EC", "kid": key.id, "crv": "P-256", "alg": "ES256",
                     "x": URL_SAFE_NO_PAD.encode(x), "y": URL_SAFE_NO_PAD.encode(y),
@@ -306,13 +315,9 @@ impl Verifier {
     }
 }
 
-/// A public key's raw point and id, from PEM.
-pub fn public_key_from_pem(public_pem: &str) -> Result<(Vec<u8>, String), Error> {
-    let info = rcgen::SubjectPublicKeyInfo::from_pem(public_pem).map_err(|error| Error::read("service account public key", error))?;
-    if info.algorithm() != &rcgen::PKCS_ECDSA_P256_SHA256 {
-        return Err(Error::read("service account public key", "only ECDSA P-256 keys are supported"));
-    }
-    Ok((info.der_bytes().to_vec(), key_id(&info.subject_public_key_info())))
+/// The id of the key that a token names in its header. The signature is not checked.
+pub fn token_key_id(token: &str) -> Option<String> {
+    crate::has_short_header(token).then(|| jsonwebtoken::decode_header(token).ok()?.kid)?
 }
 
 /// The `iss` claim of a token whose signature has not been verified.
@@ -323,8 +328,4 @@ fn unverified_issuer(token: &str) -> Option<String> {
     }
     let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
     serde_json::from_slice::<Issuer>(&payload).ok().map(|claims| claims.iss)
-}
-
-fn key_id(public_key_info: &[u8]) -> String {
-    URL_SAFE_NO_PAD.encode(Sha256::digest(public_key_info))
 }

@@ -463,8 +463,12 @@ fn tokens_are_checked_for_signature_time_issuer_and_audience() {
 #[test]
 fn keys_can_be_rotated_and_are_published() {
     let (old, new) = (ServiceAccountKey::create().unwrap(), ServiceAccountKey::create().unwrap());
-    let mut verifier = new.verifier(vec![claims().iss]);
-    verifier.add_public_pem(&old.public_pem()).unwrap();
+    let current = ServiceAccountKey::create().unwrap();
+    let verifier = current.verifier(vec![claims().iss]);
+    current.replace(&new, None);
+    assert!(verifier.verify(&old.sign(&claims()).unwrap(), 1_500, &claims().aud).is_err());
+    current.replace(&new, Some(&old));
+    assert_eq!(tricorn_pki::token_key_id(&current.sign(&claims()).unwrap()), Some(new.id()));
     for key in [&old, &new] {
         verifier.verify(&key.sign(&claims()).unwrap(), 1_500, &claims().aud).unwrap();
     }

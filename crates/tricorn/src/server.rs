@@ -10,6 +10,7 @@ pub mod manifests;
 pub mod metrics;
 mod networks;
 mod readiness;
+mod rotation;
 mod services;
 mod status;
 mod store;
@@ -29,6 +30,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tricorn_apiserver::ApiServer;
 use tricorn_cluster::join::{ServerMembership, join_server};
 use tricorn_cluster::protocol::Addon;
+use tricorn_cluster::rotation::Rotator;
 use tricorn_cluster::{AGENT_JOINERS, KUBELET_CLIENT, SERVER_JOINERS, ServerCertificates};
 use tricorn_controllers::Reserved;
 use tricorn_registry::Registry;
@@ -92,19 +94,19 @@ async fn serve(
     let registry = Registry::new(store.clone(), config.api.encryption.encryption.clone());
     let api = ApiServer::start(api::api_config(config, membership, certificates, store)?, registry.clone());
     let stop_etcd_api = CancellationToken::new();
-    let etcd_api = store::serve_etcd_api(config, &membership.keys, certificates, store, &stop_etcd_api).await?;
-    let listening = api.serve(listener, api::tls_config(&membership.keys, certificates)?).context("serve the API")?;
+    let etcd_api = store::serve_etcd_api(config, certificates, store, &stop_etcd_api).await?;
+    let stop_listener = CancellationToken::new();
+    let listening = AbortOnDropHandle::new(tokio::spawn(rotation::listen(&api, listener, certificates, stop_listener.clone())?));
     tracing::info!(server = name, api = https_url(config.advertise_address, config.api_port), "serving the Kubernetes API");
 
+    let rotator = Rotator { store: store.clone(), certificates: certificates.clone(), api_port: config.api_port };
+    let rotator = AbortOnDropHandle::new(tokio::spawn(rotator.run()));
     let controllers = Arc::new(tricorn_controllers::Config {
-        root_ca_pem: membership.keys.ca.certificate_pem().to_owned(),
-        ca: Some(membership.keys.ca.clone()),
         reserved: Reserved {
             users: vec![KUBELET_CLIENT.to_owned()],
             groups: vec![SERVER_JOINERS.to_owned(), AGENT_JOINERS.to_owned()],
             hosts: api::server_names(config, &membership.settings)?.all(),
         },
-        service_account_key: Some(membership.keys.service_account.clone()),
         cluster_ranges: membership.settings.pod_ranges()?,
         node_monitor_grace: config.node_monitor_grace,
         local_storage: !config.disabled.contains(&Addon::LocalStorage),
@@ -113,7 +115,7 @@ async fn serve(
     });
     let stop_leader = CancellationToken::new();
     let components = LeaderComponents { name: name.clone(), api: api.clone(), controllers };
-    let leader = tokio::spawn(leader::run(components, store.clone(), stop_leader.clone()));
+    let leader = tokio::spawn(rotation::lead(components, store.clone(), certificates.clone(), stop_leader.clone()));
 
     let stop_services = stop.child_token();
     let stopping = async {
@@ -125,12 +127,14 @@ async fn serve(
         services::run(Running { config, membership, certificates, store, api: &api, etcd_api: &etcd_api }, &stop_services),
         stopping
     );
+    drop(rotator);
     // Leadership goes first, so that the other servers need no election timeout to take over.
     store.step_down().await;
     stop_leader.cancel();
     leader.await.context("stop the controllers and the scheduler")?;
+    stop_listener.cancel();
     api.shutdown().await;
-    listening.shutdown().await;
+    listening.await.context("close the connections of the API")?;
     stop_etcd_api.cancel();
     etcd_api.closed().await;
     registry.shutdown().await;

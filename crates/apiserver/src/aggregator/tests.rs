@@ -63,7 +63,8 @@ impl Cluster {
         let identity = RotatingIdentity::new(&authority.issue(&Profile::client("system:auth-proxy", &[], day), now).unwrap()).unwrap();
         let ca_pem = authority.certificate_pem().to_owned();
         let backend = MockWebhook::serve(&ClientAuth::Required(Authorities::new(&ca_pem).unwrap()), respond).await;
-        let api = TestApi::with(|config| config.front_proxy = Some(FrontProxy { client_ca_pem: String::new(), ca_pem, identity })).await;
+        let authorities = tokio::sync::watch::channel(crate::ExtensionAuthorities { ca_pem, client_ca_pem: String::new() }).1;
+        let api = TestApi::with(|config| config.front_proxy = Some(FrontProxy { authorities, identity })).await;
         let task = AbortOnDropHandle::new(tokio::spawn(api.server.aggregator.clone().run()));
         api.create(API_SERVICES, &api_service("sea.example", &backend)).await;
         Self { api, backend: Some(backend), _task: task }

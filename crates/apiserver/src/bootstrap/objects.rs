@@ -36,14 +36,14 @@ pub(super) fn all(bootstrap: &Bootstrap) -> Vec<Value> {
         "apiVersion": "v1", "kind": "ConfigMap", "data": {"since": object_meta::date(object_meta::now())},
         "metadata": {"namespace": "kube-system", "name": "kube-apiserver-legacy-service-account-token-tracking"},
     }));
-    all.extend(bootstrap.config.extension_authentication.clone());
+    all.extend(bootstrap.config.extension_authentication.iter().map(|make| make()));
     all
 }
 
 /// The objects that are restored continuously. `kubectl delete all --all` deletes the Service through which pods find the API, and nodes
 /// cannot renew their Leases without their namespace.
 pub(super) fn essential(bootstrap: &Bootstrap) -> Vec<Value> {
-    namespaces().into_iter().chain(service(bootstrap)).chain(bootstrap.config.extension_authentication.clone()).collect()
+    namespaces().into_iter().chain(service(bootstrap)).chain(bootstrap.config.extension_authentication.iter().map(|make| make())).collect()
 }
 
 fn namespaces() -> Vec<Value> {

@@ -14,12 +14,19 @@ use tricorn_pki::{RotatingIdentity, ServiceAccountKey, Verifier};
 /// The credentials with which the API server passes users on to extension API servers.
 #[derive(Clone)]
 pub struct FrontProxy {
-    /// The CA (PEM) that issued `identity`. It issues nothing else, and its certificates are not valid for users.
-    pub ca_pem: String,
-    /// The CA (PEM) of users' certificates.
-    pub client_ca_pem: String,
+    /// What extension API servers must trust. It changes when the cluster's CAs are rotated.
+    pub authorities: tokio::sync::watch::Receiver<ExtensionAuthorities>,
     /// The client certificate, whose common name is [`Self::CLIENT_NAME`].
     pub identity: Arc<RotatingIdentity>,
+}
+
+/// The CAs with which extension API servers verify requests.
+#[derive(Clone, Default)]
+pub struct ExtensionAuthorities {
+    /// The CAs (PEM) of [`FrontProxy::identity`]. They issue nothing else, and their certificates are not valid for users.
+    pub ca_pem: String,
+    /// The CAs (PEM) of users' certificates.
+    pub client_ca_pem: String,
 }
 
 impl FrontProxy {

@@ -94,7 +94,7 @@ pub(super) fn check_keys(dir: &Path, server: &ServerFile) -> Result<ClusterKeys>
     let pki = dir.join("pki");
     let missing = || format!("{} lacks the cluster's keys: put back the pki/ that was saved with server.json", pki.display());
     let keys = ClusterKeys::load(&pki)?.with_context(missing)?;
-    server.check_authority(&keys.ca.hash(), dir)?;
+    keys.check_server_file(server, dir)?;
     Ok(keys)
 }
 

@@ -5,18 +5,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 use tricorn_client::{ClientIdentity, RemoteConfig, Servers, remote};
 use tricorn_net::Backoff;
 use tricorn_pki::files::{load_or_create_key, read, read_identity, write_public};
-use tricorn_pki::{RotatingIdentity, certificate_info};
+use tricorn_pki::{RotatingIdentity, certificate_info, sha256_hex};
 
 use super::TokenSource;
-use super::client::{authority_hash, join, server_uri};
-use crate::protocol::{Addon, BASE_PATH, JoinAgentRequest, JoinAgentResponse, NetworkSettings, RENEW_BEFORE};
+use super::client::{join, server_uri};
+use crate::protocol::{Addon, BASE_PATH, JoinAgentRequest, JoinAgentResponse, NetworkSettings, RENEW_BEFORE, WorkerTrust};
 
 const FILE_NAME: &str = "agent.json";
 /// The longest time between two checks for expiring certificates.
@@ -24,6 +26,9 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_hours(1);
 const RENEWAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), MAX_CHECK_INTERVAL);
 /// How often the agent refreshes the list of servers.
 const SERVER_LIST_INTERVAL: Duration = Duration::from_secs(30);
+/// How often the agent asks whether the cluster's keys were rotated. The first question comes this long after its components have started
+/// and fetched new tokens for the pods, because it also tells the server that they have.
+const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// After this the agent continues with the certificates and servers that it has.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The components that run in agents.
@@ -57,6 +62,12 @@ pub struct AgentMembership {
     /// The components that the servers have switched off.
     #[serde(default)]
     pub disabled: Vec<Addon>,
+    /// The rotation of the cluster's keys that its certificates reflect.
+    #[serde(default)]
+    generation: i64,
+    /// The hashes of all CAs that the cluster has had. The token that the agent joined with may name an earlier one.
+    #[serde(default)]
+    authority_hashes: Vec<String>,
     /// The directory of its keys and certificates.
     #[serde(skip)]
     pub pki: PathBuf,
@@ -102,7 +113,7 @@ pub async fn join_agent(config: &AgentJoinConfig, stop: &CancellationToken) -> R
     let pki = config.data_dir.join("pki");
     if let Some(membership) = load(config, &pki)? {
         let due = time_until_renewal(&config.node_ips, &membership).is_zero();
-        return Ok(Some(if due { try_renew(config, &membership).await.unwrap_or(membership) } else { membership }));
+        return Ok(Some(if due { try_renew(config, &membership, 0).await.unwrap_or(membership) } else { membership }));
     }
     if config.servers.is_empty() {
         bail!("no server: give --server https://HOST:6443");
@@ -118,7 +129,22 @@ pub async fn maintain_membership(config: &AgentJoinConfig, membership: &AgentMem
     let client = membership.client("node")?;
     tokio::select! {
         () = wait_for_renewal(config, membership) => Ok(()),
-        () = follow_servers(config, membership.clone(), client) => Ok(()),
+        () = wait_for_rotation(config, membership, &client) => Ok(()),
+        () = follow_servers(config, membership.clone(), client.clone()) => Ok(()),
+    }
+}
+
+/// Returns once the certificates have been renewed after a rotation of the cluster's keys.
+async fn wait_for_rotation(config: &AgentJoinConfig, membership: &AgentMembership, client: &kube::Client) {
+    let route = format!("rotation/workers/{}", membership.generation);
+    loop {
+        tokio::time::sleep(ROTATION_CHECK_INTERVAL).await;
+        let wanted = fetch::<i64>(client, &route).await.filter(|wanted| *wanted > membership.generation);
+        if let Some(wanted) = wanted
+            && try_renew(config, membership, wanted).await.is_some()
+        {
+            return;
+        }
     }
 }
 
@@ -166,7 +192,7 @@ async fn wait_for_renewal(config: &AgentJoinConfig, membership: &AgentMembership
         tokio::time::sleep(if left.is_zero() { RENEWAL_BACKOFF.delay(failures) } else { left.min(MAX_CHECK_INTERVAL) }).await;
         if time_until_renewal(primary, membership).is_zero() {
             // An expired certificate cannot authenticate a renewal, so the agent has to join again.
-            if remaining_lifetime(&membership.pki, "node").is_none() || try_renew(config, membership).await.is_some() {
+            if remaining_lifetime(&membership.pki, "node").is_none() || try_renew(config, membership, 0).await.is_some() {
                 return;
             }
             failures += 1;
@@ -174,8 +200,9 @@ async fn wait_for_renewal(config: &AgentJoinConfig, membership: &AgentMembership
     }
 }
 
-/// Renews the certificates, authenticating with the current one instead of a join token. Logs a failure and returns `None`.
-async fn try_renew(config: &AgentJoinConfig, membership: &AgentMembership) -> Option<AgentMembership> {
+/// Renews the certificates, authenticating with the current one instead of a join token. They must be at least of `generation`. Logs a
+/// failure and returns `None`.
+async fn try_renew(config: &AgentJoinConfig, membership: &AgentMembership, generation: i64) -> Option<AgentMembership> {
     let renew = async {
         let body = serde_json::to_vec(&join_request(config, &membership.pki)?)?;
         let send = async |through: &AgentMembership| {
@@ -193,6 +220,10 @@ async fn try_renew(config: &AgentJoinConfig, membership: &AgentMembership) -> Op
             }
             response => response?,
         };
+        ensure!(
+            response.trust.as_ref().map_or(0, |trust| trust.generation) >= generation,
+            "the server has not changed to the new keys yet"
+        );
         save_response(config, membership.pki.clone(), response)
     };
     match renew.await {
@@ -222,11 +253,13 @@ fn join_request(config: &AgentJoinConfig, pki: &Path) -> Result<JoinAgentRequest
 
 /// Saves the certificates and settings that a server sent.
 fn save_response(config: &AgentJoinConfig, pki: PathBuf, response: JoinAgentResponse) -> Result<AgentMembership> {
+    let trust = response.trust.unwrap_or(WorkerTrust { generation: 0, ca_bundle: response.ca_crt, authority_hashes: Vec::new() });
+    // `agent.json` comes last, so after a crash in between the agent asks for these certificates again.
     for (file, certificate) in [
         ("kubelet.crt", response.serving_crt),
         ("proxy.crt", response.proxy_crt),
         ("node.crt", response.node_crt),
-        ("ca.crt", response.ca_crt),
+        ("ca.crt", trust.ca_bundle),
     ] {
         write_public(&pki.join(file), &certificate)?;
     }
@@ -235,6 +268,8 @@ fn save_response(config: &AgentJoinConfig, pki: PathBuf, response: JoinAgentResp
         servers: response.servers,
         settings: response.settings,
         disabled: response.disabled,
+        generation: trust.generation,
+        authority_hashes: trust.authority_hashes,
         pki,
         endpoints: Arc::default(),
     };
@@ -260,6 +295,14 @@ fn time_until_renewal(addresses: &[IpAddr], membership: &AgentMembership) -> Dur
     remaining.into_iter().min().unwrap_or_default()
 }
 
+/// The hashes of the CAs that a worker trusts, as in join tokens.
+pub(super) fn trusted_authority_hashes(pki: &Path) -> Result<Vec<String>> {
+    Ok(CertificateDer::pem_slice_iter(read(&pki.join("ca.crt"))?.as_bytes())
+        .flatten()
+        .map(|certificate| sha256_hex(&certificate))
+        .collect())
+}
+
 /// Loads `agent.json`. Returns `None` if there is none, or if the node certificate is no longer valid.
 fn load(config: &AgentJoinConfig, pki: &Path) -> Result<Option<AgentMembership>> {
     let path = config.data_dir.join(FILE_NAME);
@@ -279,8 +322,11 @@ fn load(config: &AgentJoinConfig, pki: &Path) -> Result<Option<AgentMembership>>
             membership.name
         );
     }
-    if let Ok(authority) = read(&pki.join("ca.crt")) {
-        config.token.check_same_cluster(&config.data_dir, &authority_hash(&authority)?)?;
+    if let Ok(trusted) = trusted_authority_hashes(pki) {
+        let hashes = [trusted, membership.authority_hashes.clone()].concat();
+        config.token.check_same_cluster(&config.data_dir, &hashes).map_err(|error| {
+            anyhow!("{error}. If this worker has missed a rotation of the cluster's CA, delete {} to make it join again", path.display())
+        })?;
     }
     if remaining_lifetime(pki, "node").is_none() {
         tracing::warn!(

@@ -165,7 +165,7 @@ fn is_fatal(error: &anyhow::Error) -> bool {
 }
 
 /// The SHA-256 of a CA certificate, as in join tokens. A second certificate is refused, because it would be trusted without being hashed.
-pub fn authority_hash(authority_pem: &str) -> Result<String> {
+fn authority_hash(authority_pem: &str) -> Result<String> {
     use rustls::pki_types::pem::PemObject;
     let all: Vec<_> =
         CertificateDer::pem_slice_iter(authority_pem.as_bytes()).collect::<Result<_, _>>().context("read the certificate authority")?;

@@ -113,9 +113,9 @@ fn restart(config: &ServerJoinConfig, disk: &dyn Disk, mut file: ServerFile) -> 
         );
     };
     if !config.servers.is_empty() {
-        config.token.check_same_cluster(dir, &keys.ca.hash())?;
+        config.token.check_same_cluster(dir, &keys.authority_hashes())?;
     }
-    file.check_authority(&keys.ca.hash(), dir)?;
+    keys.check_server_file(&file, dir)?;
     file.forcing = file.next_forcing(config.force_new_cluster, store_cluster_id, dir)?;
     file.write(dir)?;
     Ok(ServerMembership {
@@ -138,8 +138,8 @@ async fn join_existing(config: &ServerJoinConfig, disk: &dyn Disk, stop: &Cancel
     // The store of another cluster would get this cluster's keys, and its data would be served to this cluster's clients.
     let member_id = Store::ids_in(disk)?.map(|(_, member_id)| member_id);
     if member_id.is_some() {
-        let authority = ClusterKeys::load(&pki)?.map(|keys| keys.ca.hash()).unwrap_or_default();
-        config.token.check_same_cluster(&config.data_dir, &authority)?;
+        let authorities = ClusterKeys::load(&pki)?.map(|keys| keys.authority_hashes()).unwrap_or_default();
+        config.token.check_same_cluster(&config.data_dir, &authorities)?;
     }
     let request = JoinServerRequest::new(config.name.clone(), config.peer_url.clone(), member_id);
     let response: Option<JoinServerResponse> = join(&config.servers, &token, "/tricorn/v1/join/server", &request, stop).await?;
@@ -251,7 +251,7 @@ impl ServerMembership {
         if let Err(error) = write_marker(&data_dir.join("pki").join(FOUNDED_MARKER), "A cluster was created with these keys.\n") {
             tracing::warn!(error = format!("{error:#}"), "failed to mark the cluster's keys as in use");
         }
-        if let Err(error) = JoinTokens::new(store.clone(), self.keys.ca.hash()).write_initial(data_dir).await {
+        if let Err(error) = JoinTokens::new(store.clone(), self.keys.join_authority().hash()).write_initial(data_dir).await {
             tracing::warn!(error = format!("{error:#}"), "failed to write the initial join tokens; use `tricorn token create`");
         }
     }

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tricorn_pki::Role;
 use tricorn_pki::files::{read, write_private, write_public};
 
-use super::client::authority_hash;
+use super::agent::trusted_authority_hashes;
 use super::{AgentJoinConfig, AgentMembership, ServerJoinConfig, TokenSource, join_agent};
 use crate::protocol::{BASE_PATH, CreateTokenRequest, CreateTokenResponse};
 use crate::server_file::ServerFile;
@@ -60,7 +60,7 @@ pub fn share_data_dir(server: &ServerJoinConfig, has_worker: bool) -> Result<()>
             );
         }
         server.token.read()?;
-        server.token.check_same_cluster(data_dir, &authority_hash(&read(&dir.join("pki/ca.crt"))?)?)?;
+        server.token.check_same_cluster(data_dir, &trusted_authority_hashes(&dir.join("pki"))?)?;
     }
     if !has_worker {
         tracing::warn!(

@@ -36,10 +36,10 @@ impl TokenSource {
         self.token.is_some() || self.file.as_ref().is_some_and(|file| file.exists())
     }
 
-    /// Refuses a data directory whose CA is not the one in the token. Passes if there is no token to compare with.
-    pub(super) fn check_same_cluster(&self, dir: &Path, authority_hash: &str) -> Result<()> {
+    /// Refuses a data directory none of whose present and former CAs is the one in the token. Passes if there is no token to compare with.
+    pub(super) fn check_same_cluster(&self, dir: &Path, authority_hashes: &[String]) -> Result<()> {
         match self.read() {
-            Ok(token) if token.check_authority(authority_hash).is_err() => bail!(
+            Ok(token) if !authority_hashes.contains(&token.authority_hash) => bail!(
                 "the data directory {} belongs to another cluster than the join token: use another directory, or the token of that cluster",
                 dir.display()
             ),

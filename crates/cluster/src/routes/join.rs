@@ -10,13 +10,15 @@ use tricorn_apiserver::UNJOINED_EXTRA;
 use tricorn_meta::UserInfo;
 use tricorn_meta::names::dns1123_subdomain;
 use tricorn_pki::{Profile, public_key_hash};
+use tricorn_registry::StoredResource;
 
 use super::members::peer_host;
 use super::{JsonResult, NODES, RouteState, SharedState, authorize};
 use crate::certificates::CERTIFICATE_LIFETIME;
 use crate::error::ApiError;
 use crate::node_names::{self, Claim};
-use crate::protocol::{JoinAgentRequest, JoinAgentResponse, JoinServerRequest, JoinServerResponse};
+use crate::protocol::{JoinAgentRequest, JoinAgentResponse, JoinServerRequest, JoinServerResponse, Rotation, WorkerTrust};
+use crate::rotation::records::names_below;
 use crate::tokens::{AGENT_JOINERS, SERVER_JOINERS, seconds_now};
 
 pub(super) async fn join_server(
@@ -60,11 +62,8 @@ pub(super) async fn join_server(
     let keys = state.certificates.keys();
     let peers = members.iter().flat_map(|entry| entry.member.peer_urls.iter().cloned()).filter(|url| *url != request.peer_url).collect();
     Ok(Json(JoinServerResponse {
-        ca_crt: keys.ca.certificate_pem().to_owned(),
-        ca_key: keys.ca.key_pem(),
-        etcd_ca_crt: keys.etcd_ca.certificate_pem().to_owned(),
-        etcd_ca_key: keys.etcd_ca.key_pem(),
-        service_account_key: keys.service_account.private_pem(),
+        signing: keys.to_pem(),
+        rotated: keys.rotated_pem(),
         secrets_key: keys.secrets_key.clone(),
         backup_secret: Some(keys.backup_secret.clone()),
         peers,
@@ -103,6 +102,11 @@ pub(super) async fn join_agent(
     let certify = |profile: Profile, key: &str| keys.ca.certify(&profile, key, now).map_err(bad_request);
     let response = JoinAgentResponse {
         ca_crt: keys.join_authority().certificate_pem().to_owned(),
+        trust: Some(WorkerTrust {
+            generation: keys.rotation.as_ref().map_or(0, Rotation::worker_generation),
+            ca_bundle: keys.trusted_ca_pem(),
+            authority_hashes: keys.authority_hashes(),
+        }),
         node_crt: certify(Profile::client(&node, &[NODES], CERTIFICATE_LIFETIME), &request.node_key)?,
         serving_crt: certify(
             Profile::server(&node, state.kubelet_sans(&request.name, &addresses), CERTIFICATE_LIFETIME),
@@ -164,7 +168,11 @@ impl RouteState {
     /// What this cluster uses that a server without [`JoinServerRequest::is_recent`] cannot handle.
     fn newer_feature(&self) -> Option<&'static str> {
         let keys = self.certificates.keys();
-        let features = [(keys.secrets_key.is_some(), "encryption of Secrets"), (self.settings.service_cidr.contains(':'), "IPv6 ranges")];
+        let features = [
+            (keys.secrets_key.is_some(), "encryption of Secrets"),
+            (keys.rotation.is_some(), "rotated keys"),
+            (self.settings.service_cidr.contains(':'), "IPv6 ranges"),
+        ];
         features.into_iter().find_map(|(is_used, feature)| is_used.then_some(feature))
     }
 
@@ -180,7 +188,11 @@ impl RouteState {
         let (own, others): (Vec<Vec<String>>, Vec<Vec<String>>) = server_hosts.partition(is_callers_host);
         let serving_names =
             self.serving_names.iter().map(|host| canonical_host(host)).filter(|host| !own.iter().flatten().any(|own| own == host));
-        let taken: Vec<String> = others.into_iter().flatten().chain(serving_names).collect();
+        // The address that a server announces to pods may be of the other family than its peer URL, and does not tell whose it is.
+        let announcements = StoredResource::internal("masterleases").scope(None);
+        let announced = if own.is_empty() { names_below(&self.store, &announcements).await? } else { Vec::new() };
+        let addresses = announced.into_iter().chain(self.vip.map(|vip| vip.to_string())).map(|host| canonical_host(&host));
+        let taken: Vec<String> = others.into_iter().flatten().chain(serving_names).chain(addresses).collect();
         match wanted.iter().find(|wanted| taken.contains(&canonical_host(wanted))) {
             None => Ok(()),
             Some(found) => Err(ApiError(
@@ -286,6 +298,28 @@ mod tests {
         assert_eq!(certified("10.0.0.1").await, "w1 fd00::1 10.0.0.1");
         assert_eq!(certified("10.0.0.12").await, "409", "the address of a server");
         assert_eq!(certified("fd00::2").await, "400");
+        let announcement = PutRequest { key: "/registry/masterleases/10.0.0.77".into(), value: "{}".into(), ..PutRequest::default() };
+        state.store.put(announcement, None).await.unwrap();
+        assert_eq!(certified("10.0.0.77").await, "409", "the address that a server announces to pods");
+        state.store.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn not_even_a_worker_on_a_server_gets_the_virtual_ip() {
+        let (state, key) = (Arc::into_inner(test_state().await).unwrap(), new_key().unwrap().1);
+        let state = Arc::new(RouteState { vip: Some([10, 0, 0, 100].into()), ..state });
+        let user = UserInfo::new("tricorn:joiner:1", [AGENT_JOINERS]);
+        assert_eq!(join_from([10, 0, 0, 12], &state, user, "b", "10.0.0.100", [&key; 3]).await.0, 409);
+        state.store.shutdown().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_server_that_could_not_read_secrets_is_not_added() {
+        let state = test_state().await;
+        let request = serde_json::from_str(r#"{"name": "old", "peer_url": "https://127.0.0.1:1"}"#).unwrap();
+        let response = join_server(State(state.clone()), Extension(UserInfo::new("joiner", [SERVER_JOINERS])), Json(request)).await;
+        assert!(matches!(response, Err(ApiError(StatusCode::CONFLICT, text)) if text.contains("upgrade it first")));
+        assert_eq!(state.store.members(true).await.unwrap().len(), 1);
         state.store.shutdown().await.unwrap();
     }
 

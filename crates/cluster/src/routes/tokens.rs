@@ -9,6 +9,7 @@ use tricorn_pki::Role;
 use super::{ADMINS, JsonResult, SharedState, authorize};
 use crate::error::ApiError;
 use crate::protocol::{CreateTokenRequest, CreateTokenResponse, TokenInfo};
+use crate::tokens::JoinTokens;
 
 pub(super) async fn list_tokens(State(state): SharedState, Extension(user): Extension<UserInfo>) -> JsonResult<Vec<TokenInfo>> {
     authorize(&user, &[ADMINS], "see join tokens")?;
@@ -29,7 +30,9 @@ pub(super) async fn create_token(
     if request.ttl_seconds.is_some_and(|ttl| ttl <= 0) {
         return Err(ApiError(StatusCode::BAD_REQUEST, "invalid ttl: must be greater than 0".into()));
     }
-    let (token, info) = state.tokens.create(role, &request.description, request.ttl_seconds).await?;
+    // A rotation may have replaced the CA since `state.tokens` was made.
+    let tokens = JoinTokens::new(state.store.clone(), state.certificates.keys().join_authority().hash());
+    let (token, info) = tokens.create(role, &request.description, request.ttl_seconds).await?;
     Ok(Json(CreateTokenResponse { token: token.to_string(), info }))
 }
 

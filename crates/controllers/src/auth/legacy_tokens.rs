@@ -11,7 +11,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use kube::ResourceExt;
 use tricorn_client::{Change, Deletion, Informer, Key, Next, Objects, RequestError};
-use tricorn_pki::{LegacyClaims, Reference};
+use tricorn_pki::{LegacyClaims, Reference, sha256_hex, token_key_id};
 
 use crate::Config;
 use crate::framework::{Builder, Context, ControllerError};
@@ -113,7 +113,9 @@ fn filled(secret: &Secret, account: &ServiceAccount, config: &Config) -> Result<
     if is_missing("namespace") {
         set("namespace", &namespace);
     }
-    if let Some(key) = config.service_account_key.as_ref().filter(|_| is_missing("token")) {
+    let token = old.get("token").map(|token| String::from_utf8_lossy(&token.0));
+    let outdated = token.filter(|token| token_key_id(token).is_some_and(|id| config.former_token_keys.contains(&id)));
+    if let Some(key) = config.service_account_key.as_ref().filter(|_| is_missing("token") || outdated.is_some()) {
         let account = Reference { name: account.name_any(), uid: uid.clone() };
         set("token", &key.sign(&LegacyClaims::new(&namespace, account, &secret.name_any()))?);
     }
@@ -122,6 +124,12 @@ fn filled(secret: &Secret, account: &ServiceAccount, config: &Config) -> Result<
     }
     let mut secret = Secret { data: Some(data), ..secret.clone() };
     secret.annotations_mut().insert(ACCOUNT_UID.to_owned(), uid);
+    if let Some(token) = outdated {
+        secret.annotations_mut().insert(LegacyClaims::REPLACED_ANNOTATION.to_owned(), sha256_hex(token.as_bytes()));
+    } else if is_missing("token") {
+        // Removing the token from its Secret revokes it, and so the one before it too.
+        secret.annotations_mut().remove(LegacyClaims::REPLACED_ANNOTATION);
+    }
     Ok(Some(secret))
 }
 

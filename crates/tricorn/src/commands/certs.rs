@@ -1,6 +1,7 @@
 //! `tricorn certs`.
 
 mod revoke;
+mod rotate_keys;
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -17,7 +18,7 @@ use crate::admin::{AdminClient, KubeconfigArgs};
 #[derive(clap::Args)]
 #[command(
     arg_required_else_help = true,
-    after_help = "Examples:\n  tricorn certs check\n  tricorn certs check --data-dir ./tricorn-data/s1\n  tricorn certs rotate            all servers, one at a time\n  tricorn certs rotate s2 s3      only these servers"
+    after_help = "Examples:\n  tricorn certs check\n  tricorn certs check --data-dir ./tricorn-data/s1\n  tricorn certs rotate            all servers, one at a time\n  tricorn certs rotate s2 s3      only these servers\n  tricorn certs rotate-keys start"
 )]
 pub struct Args {
     #[command(subcommand)]
@@ -35,7 +36,7 @@ enum Action {
     /// Replace the keys and certificates of running servers
     ///
     /// New connections use the new certificates. The old ones, and kubeconfigs that contain them, stay valid until they expire. The
-    /// cluster's CAs do not change. Workers keep their keys, which identify them, and renew their certificates automatically.
+    /// cluster's CAs do not change: see rotate-keys. Workers keep their keys, which identify them, and renew their certificates automatically.
     Rotate {
         /// Server names [default: all servers]
         servers: Vec<String>,
@@ -43,6 +44,7 @@ enum Action {
         cluster: KubeconfigArgs,
     },
     Revoke(revoke::Args),
+    RotateKeys(rotate_keys::Args),
 }
 
 impl Args {
@@ -50,8 +52,9 @@ impl Args {
     #[allow(clippy::print_stdout)]
     pub async fn run(self) -> Result<()> {
         match self.action {
-            Action::Check { data_dir } => print!("{}", check(&data_dir.join("pki"))?),
             Action::Revoke(revoke) => revoke.run().await?,
+            Action::Check { data_dir } => print!("{}", check(&data_dir)?),
+            Action::RotateKeys(args) => args.run().await?,
             Action::Rotate { servers, cluster } => {
                 let admin = cluster.admin().await?;
                 let servers = if servers.is_empty() { server_names(&admin).await? } else { servers };
@@ -81,9 +84,12 @@ fn stopped_at(server: &str, later: &[String]) -> String {
     }
 }
 
-fn check(pki: &Path) -> Result<String> {
-    let entries = std::fs::read_dir(pki)
+fn check(data_dir: &Path) -> Result<String> {
+    let pki = data_dir.join("pki");
+    let entries = std::fs::read_dir(&pki)
         .with_context(|| format!("read {}: --data-dir must be the data directory of a server or worker", pki.display()))?;
+    // Those of a worker in the server's process.
+    let entries = entries.chain(std::fs::read_dir(data_dir.join("agent/pki")).into_iter().flatten());
     let mut paths: Vec<PathBuf> =
         entries.flatten().map(|entry| entry.path()).filter(|path| path.extension().is_some_and(|x| x == "crt")).collect();
     paths.sort();
@@ -93,7 +99,7 @@ fn check(pki: &Path) -> Result<String> {
         let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
         let info = tricorn_pki::certificate_info(&text).with_context(|| format!("read {}", path.display()))?;
         let left = info.remaining(now).map_or("expired".to_owned(), |left| (left.as_secs() / 86_400).to_string());
-        let file = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+        let file = path.strip_prefix(&pki).or_else(|_| path.strip_prefix(data_dir))?.display().to_string();
         rows.push([file, info.subject.common_name, info.issuer, left, info.names.join(",")]);
     }
     Ok(columns(&rows))

@@ -8,9 +8,9 @@ use tricorn_apiserver::ApiServerConfig;
 use tricorn_cluster::join::ServerMembership;
 use tricorn_cluster::protocol::{Addon, NetworkSettings};
 use tricorn_cluster::routes::{RouteState, router};
-use tricorn_cluster::{ClusterKeys, JoinTokens, ServerCertificates, ServerNames};
+use tricorn_cluster::{JoinTokens, ServerCertificates, ServerNames};
 use tricorn_meta::IpFamily;
-use tricorn_pki::{Authorities, ClientAuth, client_config, server_config};
+use tricorn_pki::{ClientAuth, TlsPolicy, server_config};
 use tricorn_store::Store;
 
 use super::config::Config;
@@ -54,14 +54,15 @@ pub fn api_config(
     store: &Store,
 ) -> Result<ApiServerConfig> {
     let ServerMembership { keys, settings, .. } = membership;
-    let tokens = JoinTokens::new(store.clone(), keys.ca.hash());
-    let kubelet_tls = client_config(keys.ca.certificate_pem(), Some(certificates.kubelet_client.clone()), &["http/1.1"])?;
+    let tokens = JoinTokens::new(store.clone(), keys.join_authority().hash());
+    let kubelet_tls =
+        TlsPolicy::default().client_config(certificates.authorities.clone(), Some(certificates.kubelet_client.clone()), &["http/1.1"])?;
     // The server is a member already, and the others may need its vote.
     let address = endpoint_address(config, settings).unwrap_or_else(|error| {
         tracing::warn!(error = format!("{error:#}"), "this server is not an endpoint of the Service kubernetes");
         config.advertise_address
     });
-    let mut api = config.api.apply_to(ApiServerConfig::new(address, config.api_port, keys.service_account.clone()));
+    let mut api = config.api.apply_to(ApiServerConfig::new(address, config.api_port, certificates.service_account.clone()));
     api.name.clone_from(&config.join.name);
     if address != config.advertise_address {
         // The certificate is not valid for this address, and pods may be unable to reach the advertised one.
@@ -97,7 +98,7 @@ pub fn api_config(
 }
 
 /// The TLS settings of the API's listener. A client certificate is optional, since clients may use tokens instead.
-pub fn tls_config(keys: &ClusterKeys, certificates: &ServerCertificates) -> Result<Arc<rustls::ServerConfig>> {
-    let clients = ClientAuth::Optional(Authorities::new(keys.ca.certificate_pem())?);
+pub fn tls_config(certificates: &ServerCertificates) -> Result<Arc<rustls::ServerConfig>> {
+    let clients = ClientAuth::Optional(certificates.authorities.clone());
     Ok(Arc::new(server_config(certificates.server.clone(), &clients, &["h2", "http/1.1"])?))
 }

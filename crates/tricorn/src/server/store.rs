@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use tokio_util::sync::CancellationToken;
+use tricorn_cluster::ServerCertificates;
 use tricorn_cluster::join::ServerMembership;
-use tricorn_cluster::{ClusterKeys, ServerCertificates};
 use tricorn_etcd_api::{EtcdApi, EtcdApiConfig};
-use tricorn_pki::{Allowed, Authorities, ClientAuth, TlsPolicy, client_config, server_config};
+use tricorn_pki::{Allowed, ClientAuth, TlsPolicy, server_config};
 use tricorn_store::{PeerListen, PeerTls, Store, StoreConfig};
 use tricorn_store_rocksdb::{RocksDisk, RocksOptions};
 
@@ -16,13 +16,16 @@ use crate::process::open_files;
 
 /// The store's settings, with mutual TLS between members.
 pub fn store_config(config: &Config, membership: &ServerMembership, certificates: &ServerCertificates) -> Result<StoreConfig> {
-    let keys = &membership.keys;
-    let peers = ClientAuth::Required(Authorities::new(keys.etcd_ca.certificate_pem())?);
+    let peers = ClientAuth::Required(certificates.etcd_authorities.clone());
     // The same CA signs the certificates of etcd clients, which must not get a peer's full access.
     let only_peers = TlsPolicy { allowed: Allowed::Servers, ..TlsPolicy::default() };
     let peer_tls = PeerTls {
         server: Some(Arc::new(only_peers.server_config(certificates.peer.clone(), &peers, &[])?)),
-        client: Arc::new(client_config(keys.etcd_ca.certificate_pem(), Some(certificates.peer.clone()), &[])?),
+        client: Arc::new(TlsPolicy::default().client_config(
+            certificates.etcd_authorities.clone(),
+            Some(certificates.peer.clone()),
+            &[],
+        )?),
         callers: None,
     };
     let options = RocksOptions { cache_bytes: config.cache_bytes, low_memory: true, ..RocksOptions::default() };
@@ -46,12 +49,11 @@ pub fn store_config(config: &Config, membership: &ServerMembership, certificates
 /// Serves the etcd v3 API to clients with a certificate from the etcd CA, until `stop` is cancelled.
 pub async fn serve_etcd_api(
     config: &Config,
-    keys: &ClusterKeys,
     certificates: &ServerCertificates,
     store: &Store,
     stop: &CancellationToken,
 ) -> Result<EtcdApi> {
-    let clients = ClientAuth::Required(Authorities::new(keys.etcd_ca.certificate_pem())?);
+    let clients = ClientAuth::Required(certificates.etcd_authorities.clone());
     let defaults = EtcdApiConfig::default();
     let etcd_config = EtcdApiConfig {
         listen: vec![tricorn_etcd_api::Address::Tcp(config.store_listen_address(config.etcd_port))],

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tricorn_meta::json::list;
 use tricorn_meta::{Status, UserInfo};
-use tricorn_pki::{LegacyClaims, constant_time_eq};
+use tricorn_pki::{LegacyClaims, constant_time_eq, sha256_hex};
 use tricorn_registry::{Object, UpdateAction, WriteOptions};
 
 /// While the store cannot be written, every use of a token tries to write its label. These limits keep that from stalling reads.
@@ -78,7 +78,8 @@ fn check_secret(found: Option<&Object>, token: &str) -> Result<Arc<Value>, Strin
     let secret =
         found.map(Object::shared_value).filter(|secret| !object_meta::is_terminating(secret)).ok_or("Token has been invalidated")?;
     let stored = secret_data(&secret, "token").unwrap_or_default();
-    if constant_time_eq(&String::from_utf8_lossy(&stored), token) {
+    let replaced = secret["metadata"]["annotations"][LegacyClaims::REPLACED_ANNOTATION].as_str().filter(|_| !stored.is_empty());
+    if constant_time_eq(&String::from_utf8_lossy(&stored), token) || replaced.is_some_and(|hash| hash == sha256_hex(token.as_bytes())) {
         Ok(secret)
     } else {
         Err("Token does not match server's copy".to_owned())

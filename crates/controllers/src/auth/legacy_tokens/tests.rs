@@ -72,3 +72,20 @@ async fn only_an_unused_generated_token_is_invalidated_and_later_deleted() {
     assert_eq!(state_after(364).await, "manual mounted unused(invalid) used");
     assert_eq!(state_after(3).await, "manual mounted used");
 }
+
+#[test]
+fn only_the_token_of_a_former_key_is_replaced() {
+    let [former, current, foreign] = [(); 3].map(|()| Arc::new(ServiceAccountKey::create().unwrap()));
+    let config = Config { service_account_key: Some(current.clone()), former_token_keys: vec![former.id()], ..Config::default() };
+    let (account, empty) = (ServiceAccount::default(), serde_json::from_value::<Secret>(secret("token", "robot")).unwrap());
+    let [old, other] = [former, foreign]
+        .map(|key| filled(&empty, &account, &Config { service_account_key: Some(key), ..Config::default() }).unwrap().unwrap());
+    assert_eq!(filled(&other, &account, &config).unwrap(), None);
+
+    let mut new = filled(&old, &account, &config).unwrap().unwrap();
+    assert_eq!(token_key_id(&data(&new, "token").unwrap()), Some(current.id()));
+    assert_eq!(new.annotations()[LegacyClaims::REPLACED_ANNOTATION], sha256_hex(data(&old, "token").unwrap().as_bytes()));
+    assert_eq!(filled(&new, &account, &config).unwrap(), None);
+    new.data = None;
+    assert!(!filled(&new, &account, &config).unwrap().unwrap().annotations().contains_key(LegacyClaims::REPLACED_ANNOTATION));
+}
