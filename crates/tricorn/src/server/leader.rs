@@ -76,7 +76,6 @@ impl LeaderComponents {
         let manager = connect(tricorn_controllers::manager_user());
         let scheduler = connect(UserInfo::new("system:kube-scheduler", ["system:authenticated"]));
         let informers = Informers::new(manager.clone(), token.clone());
-        let _leading = Leading::new(informers.of());
         let (recorder, recording) = Recorder::new(manager.clone(), "controllermanager", "", token.clone());
         let (scheduler_recorder, scheduler_recording) = Recorder::new(scheduler.clone(), "default-scheduler", "", token.clone());
         let leases = [("kube-controller-manager", manager), ("kube-scheduler", scheduler.clone())];
@@ -96,17 +95,17 @@ impl LeaderComponents {
         };
         // Separate tasks: an in-process request runs on its caller's task, and scheduling must not wait for events.
         let recorders = JoinSet::from_iter([recording, scheduler_recording]);
-        tokio::join!(
-            tricorn_controllers::run(controllers),
-            tricorn_scheduler::run(scheduling),
-            recorders.join_all(),
-            self.publish(leases, token)
-        );
+        // Cancelled even during a request, which without a quorum would delay the next term until it times out.
+        let announce = token.run_until_cancelled(async {
+            let _leading = Leading::new(informers.of());
+            self.publish(leases).await;
+        });
+        tokio::join!(tricorn_controllers::run(controllers), tricorn_scheduler::run(scheduling), recorders.join_all(), announce);
         informers.stopped().await;
     }
 
     /// Renews the Leases that name the leader, each as the component that holds it upstream.
-    async fn publish(&self, leases: [(&str, kube::Client); 2], token: CancellationToken) {
+    async fn publish(&self, leases: [(&str, kube::Client); 2]) {
         loop {
             let mut delay = LEASE_RENEWAL;
             for (name, client) in &leases {
@@ -115,10 +114,7 @@ impl LeaderComponents {
                     delay = LEASE_RETRY;
                 }
             }
-            tokio::select! {
-                () = token.cancelled() => return,
-                () = tokio::time::sleep(delay) => {}
-            }
+            tokio::time::sleep(delay).await;
         }
     }
 
