@@ -13,6 +13,7 @@ scrape_configs:
       # Only servers have this name in their certificates.
       server_name: kubernetes
     kubernetes_sd_configs:
+      # Not in Debian's build of Prometheus.
       - role: endpointslice
         namespaces:
           names: [default]
