@@ -50,7 +50,7 @@ pub struct KubeletConfig {
     pub tls_key: PathBuf,
     /// The CA of the client certificates that 10250 accepts, PEM.
     pub client_ca: PathBuf,
-    /// Subjects (CN) that may use 10250; members of `system:masters` always may.
+    /// Subjects (CN) that may use 10250; members of `system:masters` may too, unless their certificate is revoked.
     pub allowed_clients: Vec<String>,
     /// Port of the kubelet's own server.
     pub port: u16,

@@ -42,9 +42,9 @@ async fn a_removed_worker_is_refused_by_every_server() {
     let (admin, dir, stolen) = (cluster.testbed.kubeconfig(), cluster.testbed.dir(), cluster.scratch("stolen"));
     copy(&dir.join("w1/pki"), &stolen).await;
     let hosts = cluster.file().read().unwrap().hosts;
-    let ask = async |server: &str, certificate: &str, path: &str| {
-        let address = hosts.iter().find(|host| host.name == server).unwrap().address;
-        let (pki, url) = (stolen.display(), format!("https://{address}:6443"));
+    let ask = async |name: &str, certificate: &str, path: &str| {
+        let (address, port) = (hosts.iter().find(|host| host.name == name).unwrap().address, if name == "w1" { 10250 } else { 6443 });
+        let (pki, url) = (stolen.display(), format!("https://{address}:{port}"));
         let credentials = format!("--client-certificate {pki}/{certificate}.crt --client-key {pki}/{certificate}.key");
         let line = format!("kubectl --kubeconfig /dev/null -s {url} --certificate-authority {pki}/ca.crt {credentials} get --raw {path}");
         cluster.on_bridge(&line.split(' ').collect::<Vec<_>>()).await
@@ -84,6 +84,15 @@ async fn a_removed_worker_is_refused_by_every_server() {
     start(cluster.file(), "w1").await.unwrap();
     cluster.testbed.node_ready("w1", true).await.unwrap();
     ask("s1", "node", "/api/v1/nodes/w1").await.fails(1, &[REVOKED]);
+
+    // An administrator could run commands in pods through the kubelet's own port.
+    for file in ["admin.crt", "admin.key"] {
+        copy(&dir.join("s2/pki").join(file), &stolen).await;
+    }
+    until("the kubelet serves", TIMEOUT, async || ask("w1", "admin", "/healthz").await.result()).await;
+    tricorn(&admin, &format!("certs revoke --file {}", stolen.join("admin.crt").display())).await.ok();
+    ask("w1", "admin", "/healthz").await.fails(1, &["logged in"]);
+    kubectl(&admin, "get node w1").await.ok();
     drop(diagnostics);
     cluster.down().await;
 }

@@ -96,6 +96,11 @@ impl Revocations {
         }
     }
 
+    /// Whether this server refuses the certificate.
+    pub(crate) fn is_revoked(&self, certificate: &CertificateId) -> bool {
+        covers(&self.enforced.borrow(), certificate)
+    }
+
     /// Returns once the revocation `id` is enforced, and the server's own kubeconfig is valid.
     pub(crate) async fn confirm(&self, id: &str) {
         // The sender is a field of `self`, so the channel stays open.

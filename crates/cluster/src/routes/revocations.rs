@@ -9,12 +9,13 @@ use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use futures::future::join_all;
 use http::{Request, StatusCode};
+use serde::Deserialize;
 use tricorn_meta::UserInfo;
 use tricorn_pki::{CertificateId, Profile};
 use tricorn_store::MemberInfo;
 
 use super::members::peer_host;
-use super::{ADMINS, JsonResult, RouteState, SharedState, authorize};
+use super::{ADMINS, JsonResult, NODES, RouteState, SharedState, authorize};
 use crate::certificates::CERTIFICATE_LIFETIME;
 use crate::error::ApiError;
 use crate::node_names;
@@ -32,6 +33,7 @@ pub(super) fn routes() -> Router<Arc<RouteState>> {
     Router::new()
         .route("/revocations", get(list).post(revoke))
         .route("/revocations/{id}/enforced", get(enforced))
+        .route("/revocations/check", post(check))
         .route("/admin-certificate", post(admin_certificate))
 }
 
@@ -56,6 +58,21 @@ async fn revoke(
     let wait = if revocation.user.is_some() { TIME_RESOLUTION } else { Duration::ZERO };
     let (servers, ()) = tokio::join!(confirmations, tokio::time::sleep(wait));
     Ok(Json(RevokeResponse::Revoked { revocation, servers }))
+}
+
+/// The certificate of a client that has connected to a kubelet.
+#[derive(Deserialize)]
+struct CheckRequest {
+    user: String,
+    key: String,
+    issued: i64,
+}
+
+/// Tells a kubelet whether a certificate is revoked.
+async fn check(State(state): SharedState, Extension(asker): Extension<UserInfo>, Json(request): Json<CheckRequest>) -> JsonResult<bool> {
+    authorize(&asker, &[NODES], "check certificates")?;
+    let CheckRequest { user, key, issued } = request;
+    Ok(Json(state.revocations.is_revoked(&CertificateId { user, key, issued })))
 }
 
 /// Responds with this server's name once it enforces the revocation.
@@ -150,8 +167,8 @@ impl RouteState {
 
 #[cfg(test)]
 mod tests {
+    use super::super::MONITORING;
     use super::super::testing::test_state;
-    use super::super::{MONITORING, NODES};
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,9 @@
 //! Authentication and authorization on the kubelet's port. Clients authenticate with a certificate from the cluster's CA, or a bearer token.
 //! The API server's own client and `system:masters` may do everything. Other clients need a SubjectAccessReview.
+//! Any certificate but the API server's is accepted only after the servers have said that it is not revoked.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::{HeaderMap, Method, StatusCode, header};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
@@ -11,7 +13,7 @@ use kube::api::PostParams;
 use rustls::pki_types::CertificateDer;
 use tokio_rustls::TlsAcceptor;
 use tricorn_pki::files::read;
-use tricorn_pki::{Authorities, ClientAuth, Identity, RotatingIdentity, server_config};
+use tricorn_pki::{Authorities, CertificateId, ClientAuth, Identity, RotatingIdentity, server_config};
 
 use super::error::HttpError;
 use crate::config::KubeletConfig;
@@ -19,12 +21,16 @@ use crate::context::Context;
 use crate::error::{Error, Result};
 
 const MASTERS: &str = "system:masters";
+const REVOCATION_CHECK_PATH: &str = "/tricorn/v1/revocations/check";
+const REVOCATION_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An authenticated client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Subject {
     pub name: String,
     pub groups: Vec<String>,
+    /// Its certificate, unless it sent a token.
+    pub certificate: Option<CertificateId>,
 }
 
 /// A TLS acceptor with optional client certificates. A client without one needs a token.
@@ -42,7 +48,11 @@ pub(super) fn acceptor(config: &KubeletConfig) -> Result<TlsAcceptor> {
 /// The subject of a verified certificate: CN is the user, each O a group.
 pub(super) fn subject(certificate: &CertificateDer<'_>) -> Option<Subject> {
     let subject = tricorn_pki::subject(certificate).ok().filter(|subject| !subject.common_name.is_empty())?;
-    Some(Subject { name: subject.common_name, groups: subject.organizations })
+    Some(Subject {
+        name: subject.common_name,
+        groups: subject.organizations,
+        certificate: Some(CertificateId::from_der(certificate).ok()?),
+    })
 }
 
 /// Authenticates and authorizes a request. The error is the 401 or 403 response.
@@ -61,8 +71,13 @@ pub(super) async fn authorize(
             review_token(context, bearer.ok_or_else(unauthorized)?).await.ok_or_else(unauthorized)?
         }
     };
-    let trusted = context.config.allowed_clients.contains(&subject.name) || subject.groups.iter().any(|group| group == MASTERS);
-    if trusted {
+    if context.config.allowed_clients.contains(&subject.name) {
+        return Ok(());
+    }
+    if let Some(certificate) = &subject.certificate {
+        refuse_if_revoked(context, certificate).await?;
+    }
+    if subject.groups.iter().any(|group| group == MASTERS) {
         return Ok(());
     }
     for subresource in subresources(path) {
@@ -73,6 +88,22 @@ pub(super) async fn authorize(
     let (verb, resource) = (verb(method), subresources(path).join(" "));
     let message = format!("Forbidden (user={}, verb={verb}, resource=nodes, subresource(s)=[{resource}])", subject.name);
     Err(HttpError(StatusCode::FORBIDDEN, message))
+}
+
+/// Fails closed: a revoked administrator would otherwise be root on every node whenever the API is down.
+async fn refuse_if_revoked(context: &Context, CertificateId { user, key, issued }: &CertificateId) -> std::result::Result<(), HttpError> {
+    let unknown = |why: String| HttpError(StatusCode::SERVICE_UNAVAILABLE, format!("failed to check the client certificate: {why}"));
+    let body = serde_json::json!({"user": user, "key": key, "issued": issued}).to_string().into_bytes();
+    let request = http::Request::post(REVOCATION_CHECK_PATH).header(header::CONTENT_TYPE, "application/json").body(body);
+    let request = request.map_err(|error| unknown(error.to_string()))?;
+    match tokio::time::timeout(REVOCATION_CHECK_TIMEOUT, context.client.request::<bool>(request)).await {
+        Ok(Ok(false)) => Ok(()),
+        Ok(Ok(true)) => Err(HttpError(StatusCode::UNAUTHORIZED, "the client certificate has been revoked".into())),
+        // A server of a release without revocations.
+        Ok(Err(kube::Error::Api(status))) if status.code == 404 => Ok(()),
+        Ok(Err(error)) => Err(unknown(error.to_string())),
+        Err(_) => Err(unknown("the API server did not respond".to_owned())),
+    }
 }
 
 fn verb(method: &Method) -> &'static str {
@@ -104,7 +135,7 @@ async fn review_token(context: &Context, token: &str) -> Option<Subject> {
     let api: Api<TokenReview> = Api::all(context.client.clone());
     let status = api.create(&PostParams::default(), &review).await.ok()?.status?;
     let user = status.user.filter(|_| status.authenticated == Some(true))?;
-    Some(Subject { name: user.username?, groups: user.groups.unwrap_or_default() })
+    Some(Subject { name: user.username?, groups: user.groups.unwrap_or_default(), certificate: None })
 }
 
 async fn review_access(context: &Context, subject: &Subject, method: &Method, subresource: &str) -> bool {

@@ -118,7 +118,7 @@ mod tests {
         std::fs::create_dir_all(root.path().join("logs")).unwrap();
         std::fs::write(root.path().join("logs/a b"), "text").unwrap();
         let send = async |user: Option<&str>, method: &str, path: &str| {
-            let peer = user.map(|name| Subject { name: name.into(), groups: Vec::new() });
+            let peer = user.map(|name| Subject { name: name.into(), groups: Vec::new(), certificate: None });
             let response = routes.clone().handle(peer, Request::builder().method(method).uri(path).body(Body::empty()).unwrap()).await;
             (response.status().as_u16(), String::from_utf8(to_bytes(response.into_body(), usize::MAX).await.unwrap().into()).unwrap())
         };
