@@ -4,7 +4,6 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail};
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::AbortOnDropHandle;
 use tricorn_cluster::ServerFile;
 use tricorn_cluster::vip::{Holder, check_cluster, prepare_host};
 
@@ -47,8 +46,10 @@ pub(super) async fn run(server: Running<'_>, stop: &CancellationToken) -> Result
     let api = server.api.clone();
     let set_withdrawn = move |is_withdrawn: bool| api.withdraw_address(is_withdrawn.then_some(address));
     let holder = Holder::new(address, server.store.clone(), server.config.timing.election.1, set_withdrawn);
-    // A task of its own, so that no other service can delay a renewal.
-    AbortOnDropHandle::new(tokio::spawn(holder.run(stop.clone()))).await.context("hold the virtual IP")
+    // A thread of its own, like the store's: neither a flood of requests nor the start of the controllers may delay a renewal.
+    let stop = stop.clone();
+    let hold = move || tokio::runtime::Builder::new_current_thread().enable_all().build().map(|runtime| runtime.block_on(holder.run(stop)));
+    tokio::task::spawn_blocking(hold).await.context("hold the virtual IP")?.context("start the runtime of the virtual IP")
 }
 
 #[cfg(test)]
