@@ -183,6 +183,16 @@ mod tests {
     }
 
     #[test]
+    fn a_quorum_among_unreachable_servers_is_not_ruled_out() {
+        for (state, words) in [(ServerState::Unreachable, "the others may have one"), (ServerState::Down, "there is no quorum")] {
+            let mut answers = cluster(3);
+            report(&mut answers[0]).has_quorum = false;
+            answers[1..].iter_mut().for_each(|answer| answer.report = Err(Failure::new(state, "no response")));
+            assert!(assess(answers, None, NOW).problems[0].contains(words), "{words}");
+        }
+    }
+
+    #[test]
     fn a_full_store_is_unavailable() {
         let mut answers = cluster(1);
         (report(&mut answers[0]).full, report(&mut answers[0]).alarms) = (true, vec!["NOSPACE of member 1".into()]);

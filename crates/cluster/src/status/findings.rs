@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::report::ServerReport;
-use super::summary::ClusterStatus;
+use super::summary::{ClusterStatus, ServerState};
 use crate::skew::{Skew, skew};
 
 const DAY_SECONDS: i64 = 86_400;
@@ -16,8 +16,7 @@ const OVERDUE_INTERVALS: u64 = 2;
 /// Adds them to `status`. `now` is in Unix seconds.
 pub(super) fn add(status: &mut ClusterStatus, reports: &[&ServerReport], now: i64) {
     if status.tolerated_failures.is_none() {
-        let (needed, voters) = (status.voters / 2 + 1, status.voters);
-        status.problems.insert(0, format!("there is no quorum: {needed} of the {voters} voters must run and reach each other"));
+        status.problems.insert(0, missing_quorum(status));
     }
     let alarms = status.alarms.iter().map(|alarm| format!("alarm {alarm}: see `tricorn quota`"));
     let errors = reports.iter().flat_map(|report| report.errors.iter().map(|error| format!("{} {error}", report.name)));
@@ -33,6 +32,16 @@ pub(super) fn add(status: &mut ClusterStatus, reports: &[&ServerReport], now: i6
     if status.voters > 0 && status.voters.is_multiple_of(2) {
         status.notes.push(format!("{} voters tolerate no more failures than {}: add or remove one", status.voters, status.voters - 1));
     }
+}
+
+/// From the wrong side of a partition a working cluster looks dead, and an operator who believes that may force a second one.
+fn missing_quorum(status: &ClusterStatus) -> String {
+    let (needed, voters) = (status.voters / 2 + 1, status.voters);
+    let is_unknown = |state| matches!(state, ServerState::Unreachable | ServerState::Silent | ServerState::Error);
+    if status.servers.iter().filter(|server| !server.learner && is_unknown(server.state)).count() >= needed {
+        return "no server that answered has a quorum, but the others may have one: check them from another machine".to_owned();
+    }
+    format!("there is no quorum: {needed} of the {voters} voters must run and reach each other")
 }
 
 fn vip(status: &ClusterStatus) -> Option<String> {

@@ -15,7 +15,11 @@ pub(super) fn to_text(status: &ClusterStatus, now: i64) -> String {
         Health::Unavailable => "unavailable",
     };
     let leader = status.leader.as_deref().unwrap_or("none");
-    let summary = format!("Cluster {health} · leader {leader} · term {} · revision {}\n", status.term, status.revision);
+    let summary = match status.term {
+        // No server has answered.
+        0 => format!("Cluster {health}\n"),
+        term => format!("Cluster {health} · leader {leader} · term {term} · revision {}\n", status.revision),
+    };
     let mut sections = vec![summary, servers(status), facts(status, now)];
     for (title, lines) in [("Problems", &status.problems), ("Notes", &status.notes)] {
         if !lines.is_empty() {
@@ -49,7 +53,7 @@ fn servers(status: &ClusterStatus) -> String {
 /// One line for each thing that a server has told.
 fn facts(status: &ClusterStatus, now: i64) -> String {
     let outlook = match status.tolerated_failures {
-        None => "writes have stopped".to_owned(),
+        None => "no server that answered takes writes".to_owned(),
         Some(0) => "one more failure stops writes".to_owned(),
         Some(1) => "one more server may fail".to_owned(),
         Some(count) => format!("{count} more servers may fail"),
