@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
-use tricorn_net::Backoff;
 
 use applier::Applier;
 use directory::Directory;
@@ -22,7 +21,7 @@ use directory::Directory;
 const RESCAN_INTERVAL: Duration = Duration::from_secs(30);
 /// Lets an editor or a copy finish a burst of changes.
 const FILE_SETTLE_TIME: Duration = Duration::from_millis(100);
-const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_mins(1));
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The least time between two repairs, which bounds the cost of a controller that keeps changing an applied field.
 const MIN_REPAIR_GAP: Duration = Duration::from_secs(1);
 
@@ -32,15 +31,15 @@ pub async fn keep_applied(dir: &Path, server: &str, admin: kube::Client, stop: &
 }
 
 async fn work(mut directory: Directory, mut applier: Applier) {
-    let (mut manifests, mut failures, mut must_scan) = (Vec::new(), 0_u32, true);
+    let (mut manifests, mut changed_at, mut must_scan) = (Vec::new(), Instant::now(), true);
     loop {
         if must_scan && let Some(changed) = directory.scan().await {
-            (manifests, failures) = (changed, 0);
+            (manifests, changed_at) = (changed, Instant::now());
         }
-        let is_complete = applier.apply(&manifests).await;
+        let failing_since = applier.apply(&manifests).await;
         let now = Instant::now();
-        let pause = if is_complete { RESCAN_INTERVAL } else { RETRY_BACKOFF.delay(failures) };
-        failures = if is_complete { 0 } else { failures.saturating_add(1) };
+        // Waiting for as long as the newest failure has lasted doubles the delay, and an old failure does not slow down a new one.
+        let pause = failing_since.map_or(RESCAN_INTERVAL, |since| (now - since.max(changed_at)).clamp(MIN_RETRY_DELAY, RESCAN_INTERVAL));
         must_scan = tokio::select! {
             () = directory.changed() => {
                 sleep(FILE_SETTLE_TIME).await;

@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail};
 use futures::StreamExt;
 use kube::api::{Api, DynamicObject, ObjectMeta, PartialObjectMeta, Patch, PatchParams};
 use kube::core::{ApiResource, GroupVersionKind};
@@ -86,13 +86,13 @@ impl Applier {
         self.drift.notified().await;
     }
 
-    /// Applies the objects that need it, and stops watching all others. Returns whether none has failed.
-    pub async fn apply(&mut self, manifests: &[Manifest]) -> bool {
+    /// Applies the objects that need it, and stops watching all others. Returns when the newest of the current failures began.
+    pub async fn apply(&mut self, manifests: &[Manifest]) -> Option<Instant> {
         let (mut keys, mut earlier) = (HashSet::new(), std::mem::take(&mut self.failures));
         for manifest in manifests {
             let applied = tokio::time::timeout(REQUEST_TIMEOUT, self.apply_one(manifest, &mut keys)).await;
             let Err(error) = applied.unwrap_or_else(|_| Err(anyhow!("the request timed out"))) else { continue };
-            let (file, object, error) = (manifest.file.display(), describe(manifest), format!("{error:#}"));
+            let (file, object, error) = (manifest.file.display(), describe(manifest), explain(&error));
             let id = format!("{file} {object}");
             let mut failure = earlier.remove(&id).unwrap_or(Failure { since: Instant::now(), logged: None });
             if failure.since.elapsed() >= QUIET_TIME && failure.logged.as_ref() != Some(&error) {
@@ -104,7 +104,7 @@ impl Applier {
         self.objects.lock().settled.retain(|key, _| keys.contains(key));
         let kinds: HashSet<_> = manifests.iter().map(|manifest| &manifest.document.kind).collect();
         self.kinds.retain(|kind, _| kinds.contains(kind));
-        self.failures.is_empty()
+        self.failures.values().map(|failure| failure.since).max()
     }
 
     async fn apply_one(&mut self, manifest: &Manifest, keys: &mut HashSet<Key>) -> Result<()> {
@@ -153,8 +153,12 @@ impl Applier {
         if let Some(known) = self.kinds.get(kind) {
             return Ok((known.resource.clone(), known.is_namespaced));
         }
-        let found = pinned_kind(&self.client, kind).await;
-        let (resource, capabilities) = found.with_context(|| format!("find the kind {} in {}", kind.kind, kind.api_version()))?;
+        let unknown = || anyhow!("the cluster has no kind {} in {}: check the spelling, or install its CRD", kind.kind, kind.api_version());
+        let (resource, capabilities) = pinned_kind(&self.client, kind).await.map_err(|error| match error {
+            kube::Error::Discovery(_) => unknown(),
+            kube::Error::Api(status) if status.code == 404 => unknown(),
+            error => error.into(),
+        })?;
         let is_namespaced = capabilities.scope == Scope::Namespaced;
         let watch = tokio::spawn(watch(self.client.clone(), resource.clone(), self.objects.clone(), self.drift.clone()));
         self.kinds.insert(kind.clone(), Kind { resource: resource.clone(), is_namespaced, _watch: AbortOnDropHandle::new(watch) });
@@ -234,6 +238,14 @@ async fn watch(client: kube::Client, resource: ApiResource, objects: Arc<Mutex<O
 fn key_of(resource: &ApiResource, object: &ObjectMeta) -> Key {
     let (namespace, name) = (object.namespace.clone(), object.name.clone().unwrap_or_default());
     Key { group: resource.group.clone(), kind: resource.kind.clone(), namespace, name }
+}
+
+/// The API's own message, without the dump of its Status that kube adds.
+fn explain(error: &anyhow::Error) -> String {
+    match error.downcast_ref() {
+        Some(kube::Error::Api(status)) => status.message.clone(),
+        _ => format!("{error:#}"),
+    }
 }
 
 /// Such as `Deployment web/frontend`.
