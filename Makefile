@@ -8,11 +8,12 @@ DIST := $(TARGET)/tricorn
 DATA_DIR ?= tricorn-data
 MINUTES ?= 60
 CARGO := cargo
+ARM64 := aarch64-unknown-linux-gnu
 
-.PHONY: help up down status example build dist dist-pgo test test-long lint fix bench sim jepsen fuzz setup-build setup-dist setup-run setup-test setup-lint
+.PHONY: help up down status example build dist dist-pgo package package-arm64 test test-long test-systemd lint fix bench sim jepsen fuzz setup-build setup-dist setup-run setup-test setup-lint
 
 help: ## List the targets
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-9s %s\n", $$1, $$2}'
+	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-13s %s\n", $$1, $$2}'
 
 up: setup-run build ## Install what is missing, build, start three servers and two workers on this machine
 	$(TRICORN) up --detach --data-dir $(DATA_DIR)
@@ -36,11 +37,27 @@ dist: setup-build ## Build target/tricorn, the binary to install, with link-time
 dist-pgo: setup-build setup-dist ## The same with profile-guided optimization and BOLT: 90 minutes on two cores, and 11 GiB
 	deploy/dist $(TARGET) $(DIST)
 
+package: dist ## Build a .deb and a tarball with an install script, in target/package
+	@deploy/setup package
+	deploy/package $(DIST) $(TARGET)/package
+
+# jemalloc must be built for the largest page size that it may meet, and arm64 kernels have up to 64 KiB.
+package-arm64: build ## The same for arm64, cross-compiled on amd64
+	@deploy/setup package arm64
+	rustup target add $(ARM64)
+	CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc JEMALLOC_SYS_WITH_LG_PAGE=16 \
+	  $(CARGO) build --profile dist --package tricorn --target $(ARM64)
+	NATIVE=$(TRICORN) deploy/package $(TARGET)/$(ARM64)/dist/tricorn $(TARGET)/package
+
 test: setup-build setup-run setup-test ## Install what the tests need and run all but the long ones
 	deploy/run-tests
 
 test-long: setup-build setup-run setup-test ## Run the long simulations, fault runs and comparisons: after any change to the store, mvcc or etcd-api
 	PROFILE=release deploy/run-tests --ignored
+
+test-systemd: build ## Install, restart, upgrade and remove the packages under a real systemd, in a container (root)
+	@deploy/setup package systemd client
+	deploy/systemd/test $(TRICORN)
 
 lint: setup-build setup-lint ## Check formatting, clippy, scripts, licences and the crates' layers; writes nothing
 	$(CARGO) fmt --all --check

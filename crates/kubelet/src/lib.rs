@@ -34,3 +34,4 @@ pub use kubelet::Kubelet;
 pub use network::{NetworkStatus, NodeNetwork};
 pub use node::info::labels as node_labels;
 pub use pod::resolv_conf::ResolvConf;
+pub use volumes::{mount::unmount_below, remove_tree};

@@ -8,6 +8,7 @@ mod external;
 mod info;
 mod processes;
 mod shims;
+pub mod teardown;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

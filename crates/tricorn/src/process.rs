@@ -5,6 +5,7 @@ pub mod host;
 pub mod lock;
 pub mod memory;
 pub mod metrics_port;
+pub mod notify;
 pub mod oom_score;
 pub mod open_files;
 pub mod signals;

@@ -23,6 +23,7 @@ use tricorn_network::{Readiness, ReadinessReporter};
 use tricorn_proxy::ProxyConfig;
 
 use super::{Config, metrics};
+use crate::process::notify::{self, Part};
 
 const PROXY_HEALTH_PORT: u16 = 10256;
 
@@ -133,6 +134,8 @@ async fn clean_up(readiness: ReadinessReporter, removal: impl Future<Output = tr
 
 impl NodeNetwork for Network {
     fn status(&self) -> NetworkStatus {
+        // The kubelet asks only once its runtime is up, so this stands for the whole node.
+        notify::report(Part::Node, self.readiness.problem());
         match self.readiness.problem() {
             None => NetworkStatus::Ready,
             Some(problem) if self.readiness.has_failed() => NetworkStatus::Failed(problem),

@@ -12,6 +12,7 @@ use tricorn_meta::IpFamily;
 use crate::agent;
 use crate::logging::LogFlags;
 use crate::process::host::{default_route_address, node_name};
+use crate::process::notify::{self, Part};
 use crate::process::{lock, oom_score, signals};
 
 /// Run a worker node
@@ -76,6 +77,7 @@ impl Args {
         let config = self.config()?;
         oom_score::protect();
         let _lock = lock::acquire(&config.data_dir)?;
+        notify::start(&[Part::Node]);
         Box::pin(agent::run(&config, None, &stop)).await
     }
 

@@ -21,6 +21,7 @@ use tricorn_store::Timing;
 
 use crate::logging::LogFlags;
 use crate::process::host::{default_route_address, server_name};
+use crate::process::notify::{self, Part};
 use crate::process::{oom_score, open_files, signals};
 use crate::store::flags::{auto_compaction, timing};
 use crate::{server, units};
@@ -154,7 +155,9 @@ impl Args {
         open_files::raise_limit();
         oom_score::protect();
         let stop = signals::shutdown()?;
-        server::worker::run_with_server(self.config().await?, stop).await
+        let config = self.config().await?;
+        notify::start(if config.worker.is_some() { &[Part::Server, Part::Node] } else { &[Part::Server] });
+        server::worker::run_with_server(config, stop).await
     }
 
     /// Validates the flags.
