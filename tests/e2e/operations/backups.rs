@@ -203,6 +203,7 @@ async fn a_failed_restore_changes_nothing_and_replace_rolls_a_server_back() {
         assert!(!root.join("empty").exists(), "{file}");
     }
     tricorn(&["restore", &path("whole"), "--data-dir", &path("empty"), "--", "--no-such-flag"]).await.fails(1, &["--no-such-flag"]);
+    tricorn(&["restore", &path("whole"), "--data-dir", &path("empty"), "--", "--name=b"]).await.fails(1, &["before the --"]);
     restore("whole", "d", &["--replace"]).await.fails(1, &["in use by another tricorn process"]);
     restore("whole", "", &["--replace"]).await.fails(1, &["is not empty"]);
 

@@ -24,8 +24,8 @@ const STAGING_DIR: &str = "restoring";
 /// What a directory may have and still count as empty: what an uninstall keeps, and what is not a cluster's state.
 const HARMLESS_ENTRIES: [&str; 9] =
     [BACKUPS_DIR, STAGING_DIR, "storage", "images", "manifests", "apply", "existing-cluster", "lock", "lost+found"];
-/// Credentials of the replaced server, which may not fit the restored data. The server writes them anew.
-const CREDENTIAL_ENTRIES: [&str; 2] = ["token", "kubeconfig"];
+/// Files of the replaced server that may not fit the restored data. The server writes them anew.
+const OUTDATED_ENTRIES: [&str; 3] = ["token", "kubeconfig", "members.json"];
 /// The file that marks a store as complete.
 const STORE_IDENTITY: &str = "store.json";
 
@@ -96,7 +96,7 @@ impl RestoreTarget {
     /// `server.json` comes first and the store's identity last, so that no server starts from a directory that a crash has left between.
     fn move_into_place(&self, staging: &Path) -> Result<Option<PathBuf>> {
         let (disk, replaced) = ((self.disk)(&self.dir), replaced_dir(&self.dir, SystemTime::now()));
-        let mut names: Vec<OsString> = SERVER_ENTRIES.iter().chain(&CREDENTIAL_ENTRIES).map(OsString::from).collect();
+        let mut names: Vec<OsString> = SERVER_ENTRIES.iter().chain(&OUTDATED_ENTRIES).map(OsString::from).collect();
         let store: Vec<_> = entries(staging)?.into_iter().filter(|name| !names.contains(name)).collect();
         names.extend(store);
         names.sort_by_key(|name| name == STORE_IDENTITY);

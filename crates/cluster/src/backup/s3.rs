@@ -156,7 +156,8 @@ impl Bucket {
         let bytes = upload.finish()?;
         if let Err(error) = self.open(object).and_then(verify) {
             // It would be taken for the newest backup.
-            if let Err(error) = self.delete(object) {
+            let delete = self.address.delete_object(Some(&self.credentials), &object.key);
+            if let Err(error) = self.transport.uncancelled().send(&delete, Bytes::new()) {
                 tracing::warn!(error = format!("{error:#}"), %object, "failed to delete a backup that could not be verified");
             }
             return Err(error.context("read the backup back"));

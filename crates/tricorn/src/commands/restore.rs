@@ -2,6 +2,7 @@
 
 mod next_steps;
 
+use std::ffi::OsString;
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::process::CommandExt;
@@ -13,12 +14,17 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, Args as _};
 use tricorn_cluster::ServerFile;
 use tricorn_cluster::backup::{Backup, RestoreTarget, Restored, blocking};
+use tricorn_host::systemd::{self, Service};
 use tricorn_store_rocksdb::RocksDisk;
 
 use super::backup::{source, utc};
-use crate::process::host::{default_route_address, server_name};
+use super::service::install::{self, Options};
+use super::service::shell_word;
+use crate::process::host::{default_route_address, host_name, server_name};
 use crate::process::lock;
 use crate::server::https_url;
+
+const DEFAULT_DATA_DIR: &str = "/var/lib/tricorn";
 
 /// Restore a cluster from a backup, and start its first server
 ///
@@ -31,9 +37,9 @@ pub struct Args {
     /// Server name [default: the name of the server that is replaced, or the host name]
     #[arg(long, env = "TRICORN_NAME", value_name = "NAME")]
     name: Option<String>,
-    /// Data directory, which must be empty except for backups and volumes
-    #[arg(long, env = "TRICORN_DATA_DIR", value_name = "DIR", default_value = DEFAULT_DATA_DIR)]
-    data_dir: PathBuf,
+    /// Data directory, which must be empty except for backups and volumes [default: /var/lib/tricorn]
+    #[arg(long, env = "TRICORN_DATA_DIR", value_name = "DIR")]
+    data_dir: Option<PathBuf>,
     /// IP address at which others reach this server [default: as for `tricorn server`]
     #[arg(long, env = "TRICORN_ADVERTISE_ADDRESS", value_name = "ADDRESS")]
     advertise_address: Option<IpAddr>,
@@ -53,21 +59,33 @@ pub struct Args {
     server_flags: Vec<String>,
 }
 
-const DEFAULT_DATA_DIR: &str = "/var/lib/tricorn";
-
 impl Args {
     /// Restores the backup, prints what is left to do, and starts the server.
     #[allow(clippy::print_stdout)]
     pub async fn run(self) -> Result<()> {
-        let dir = std::path::absolute(&self.data_dir)?;
+        let mut given = self.server_flags.iter().filter_map(|flag| flag.split('=').next());
+        if let Some(flag) = given.find(|flag| ["--name", "--data-dir"].contains(flag)) {
+            bail!("{flag} is a flag of the restore too: put it before the --");
+        }
+        let dir = std::path::absolute(self.data_dir.as_deref().unwrap_or(Path::new(DEFAULT_DATA_DIR)))?;
         // A damaged server.json is a reason to restore, not to refuse.
         let replaced_name = ServerFile::read(&dir).ok().flatten().map(|server| server.name().to_owned());
         let name = server_name(self.name.as_deref().or(replaced_name.as_deref()), &dir)?;
-        let mut flags = vec![format!("--name={name}"), format!("--data-dir={}", dir.to_str().context("--data-dir is not UTF-8")?)];
+        // Defaults are left out, since a configuration file without them would count as different.
+        let mut flags = Vec::from_iter((self.name.is_some() || name != host_name()).then(|| format!("--name={name}")));
+        if self.data_dir.is_some() {
+            flags.push(format!("--data-dir={}", dir.to_str().context("--data-dir is not UTF-8")?));
+        }
         flags.extend(self.advertise_address.map(|address| format!("--advertise-address={address}")));
         flags.extend(self.server_flags);
         let settings = parse_server_flags(&flags)?;
         let (api_url, peer_url) = (url(&settings, "api_port"), url(&settings, "peer_port"));
+        let as_unit = !self.foreground && systemd::is_running() && Service::Server.exists().await;
+        let unit_flags: Vec<OsString> = flags.iter().map(OsString::from).collect();
+        if as_unit && !self.no_start {
+            let checked = Box::pin(install::check_flags(Service::Server, &unit_flags, &Options::default())).await;
+            checked.context("nothing was restored, because `tricorn install server` would refuse to start the server")?;
+        }
 
         let (location, backup) = self.source.open(&dir).await?;
         eprintln!("restoring {location}, which {} saved at {}", backup.manifest.server, utc(backup.manifest.time));
@@ -75,11 +93,17 @@ impl Args {
         let restored = blocking(move || restore(&target, backup)).await.with_context(|| format!("restore {location}"))?;
         println!("restored revision {} into {}", restored.manifest.revision, dir.display());
 
-        let steps = next_steps::text(&restored, &dir, &api_url);
-        let command = format!("tricorn server {}", flags.join(" "));
+        let program = if as_unit { "tricorn install server" } else { "tricorn server" };
+        let steps = next_steps::text(&restored, &dir, &api_url, program);
+        let command = flags.iter().fold(program.to_owned(), |line, flag| format!("{line} {}", shell_word(flag)));
         if self.no_start {
             println!("Start the server with: {command}\n\n{steps}");
             return Ok(());
+        }
+        if as_unit {
+            let started = Box::pin(install::install(Service::Server, &unit_flags, &Options::default())).await;
+            println!("\n{steps}");
+            return started.with_context(|| format!("the backup is restored, but the server did not start; try again with `{command}`"));
         }
         println!("\n{steps}\nThe server now runs in the foreground. Next time, start it with: {command}");
         std::io::stdout().flush()?;

@@ -4,8 +4,9 @@ use std::path::Path;
 
 use tricorn_cluster::backup::{ENCRYPTION_CONFIG_FILE, Restored};
 
-/// The numbered steps for a server that was restored into `dir` and serves the API at `api_url`.
-pub fn text(restored: &Restored, dir: &Path, api_url: &str) -> String {
+/// The numbered steps for a server that was restored into `dir` and serves the API at `api_url`. `program` is the command that
+/// starts a server.
+pub fn text(restored: &Restored, dir: &Path, api_url: &str, program: &str) -> String {
     let path = |name: &str| dir.join(name).display().to_string();
     let mut steps = vec![
         "Keep the old servers off until their data directories are emptied: one that runs is a second cluster with the same keys."
@@ -13,7 +14,7 @@ pub fn text(restored: &Restored, dir: &Path, api_url: &str) -> String {
         format!("Use {}. Older kubeconfigs work if their server is {api_url}.", path("kubeconfig")),
         format!(
             "Join the other servers, with empty data directories:\n     tricorn token create --role server > server-token\n     \
-             tricorn server --join {api_url} --token-file server-token"
+             {program} --join {api_url} --token-file server-token"
         ),
         format!(
             "Restart each worker with --server {api_url}, unless an address that it knows leads here.\n   \
