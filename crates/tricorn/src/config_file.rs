@@ -98,12 +98,10 @@ fn parse_with(file: &File, command: Command, arguments: Vec<OsString>) -> Result
         bail!(problems.join("\n"));
     }
 
-    let (joins, has_token_file) = (inserted.iter().any(|one| one.entry.key == "join"), invocation.is_typed("token-file"));
-    let command = variables::adapt(command, &|flag| match flag.get_long() {
-        // The server joins. Preferring the flag would create a second cluster.
-        Some("cluster-init") if joins => flag.conflicts_with(Resettable::Reset),
-        Some("token") if has_token_file => flag.env(Resettable::Reset),
-        _ => flag,
+    // `--token-file` overrides the variable of `--token` too.
+    let has_token_file = invocation.is_typed("token-file");
+    let command = variables::adapt(command, &|flag| {
+        if has_token_file && flag.get_long() == Some("token") { flag.env(Resettable::Reset) } else { flag }
     });
     let matches = loop {
         let mut line = arguments.clone();

@@ -7,8 +7,9 @@ use clap::{Arg, ArgMatches, Command};
 
 use super::{values, variables};
 
-/// Two ways to give one setting. If both are given in the same way, the first is used.
-const TOKEN_KEYS: [&str; 2] = ["token", "token-file"];
+/// Keys that yield to another setting if that is a flag or a variable, although clap accepts both. A server that is told to join must not
+/// create a cluster because of an old key.
+const YIELDS_TO: [(&str, &str); 3] = [("token", "token-file"), ("token-file", "token"), ("cluster-init", "join")];
 
 /// The subcommands on the command line, outermost first.
 pub struct Invocation<'a> {
@@ -92,9 +93,8 @@ impl Level<'_> {
     /// Whether `flag` yields to another that is given as a flag or a variable.
     pub fn is_displaced(&self, flag: &Arg) -> bool {
         let excludes = |one: &Arg, other: &Arg| self.command.get_arg_conflicts_with(one).iter().any(|it| it.get_id() == other.get_id());
-        let is_token = |flag: &Arg| flag.get_long().is_some_and(|long| TOKEN_KEYS.contains(&long));
+        let yields_to = |other: &Arg| flag.get_long().zip(other.get_long()).is_some_and(|pair| YIELDS_TO.contains(&pair));
         let mut given = self.command.get_arguments().filter(|other| self.is_typed(other) || variables::is_in_effect(other));
-        flag.get_long() != Some("join")
-            && given.any(|other| (is_token(flag) && is_token(other)) || excludes(flag, other) || excludes(other, flag))
+        given.any(|other| yields_to(other) || excludes(flag, other) || excludes(other, flag))
     }
 }

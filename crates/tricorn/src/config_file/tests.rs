@@ -106,15 +106,6 @@ fn a_flag_overrides_its_key_and_those_that_it_excludes() {
 }
 
 #[test]
-fn a_server_that_is_told_to_join_never_creates_a_cluster() {
-    for (text, line) in [("join: a", "server --cluster-init"), ("join: a\ncluster-init: true", "server")] {
-        let found = settings(text, line).unwrap();
-        assert_eq!(value(&found, "join"), "a");
-        assert!(found.unused.concat().contains("cluster-init has no effect"), "{:?}", found.unused);
-    }
-}
-
-#[test]
 fn a_key_reaches_only_the_commands_for_which_it_means_the_same() {
     let host = "name: a\nserver: [b, c]\ndata-dir: /d\nendpoints: e\nttl: 1h\n";
     assert_eq!(get(host, "kubeconfig", "server"), "");

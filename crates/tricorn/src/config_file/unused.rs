@@ -35,11 +35,8 @@ pub fn cluster_settings(server: &ArgMatches) -> Vec<(&'static str, String)> {
     // The server itself reports a file that is damaged.
     let existing = server.try_get_one::<PathBuf>("data_dir").ok().flatten().and_then(|dir| ServerFile::read(dir).ok()?);
     let current = existing.map(|file| file.settings).map(|it| [it.cluster_cidr, it.service_cidr, it.cluster_dns, it.cluster_domain]);
-    let joins = given("join").is_some();
+    let joins = given("join").is_some() && given("cluster-init").is_none();
     let mut unused = Vec::new();
-    if joins && given("cluster-init").is_some() {
-        unused.push(("cluster-init", "cluster-init has no effect, because join is set".to_owned()));
-    }
     for (index, key) in ["cluster-cidr", "service-cidr", "cluster-dns", "cluster-domain"].into_iter().enumerate() {
         let reason = match (given(key), current.as_ref().map(|values| &values[index])) {
             (Some(given), Some(current)) if !given.eq_ignore_ascii_case(current) => {
