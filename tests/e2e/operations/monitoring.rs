@@ -27,7 +27,7 @@ const KUBE_PROMETHEUS: &str = "
     rest_client_requests_total scheduler_pod_scheduling_sli_duration_seconds_bucket scheduler_scheduling_algorithm_duration_seconds_bucket
     scheduler_scheduling_attempt_duration_seconds_bucket workqueue_adds_total workqueue_depth workqueue_queue_duration_seconds_bucket";
 /// A node without an agent, a pod that fits on it, one that does not, and a Secret.
-const OBJECTS: &str = "
+const OBJECTS: &str = "---
 {apiVersion: v1, kind: Node, metadata: {name: w}, status: {allocatable: {cpu: '1', memory: 1Gi, pods: '9'}}}
 ---
 {apiVersion: v1, kind: Pod, metadata: {name: fits}, spec: {tolerations: [{operator: Exists}], containers: [{name: c, image: i}]}}
