@@ -158,7 +158,10 @@ impl RouteState {
         };
         Err(conflict(match error.downcast_ref() {
             Some(kube::Error::Api(status)) if status.code == 404 => format!("server {name} runs an older release: upgrade it first"),
-            _ => format!("a rotation needs every server: start {name}, or run `tricorn member remove {name}` if it is lost ({error:#})"),
+            _ => format!(
+                "a rotation needs every server, and {name} does not answer ({}): start it; if it is lost, run `tricorn member remove {name}`",
+                error.root_cause()
+            ),
         }))
     }
 }
