@@ -125,7 +125,7 @@ async fn prepare(service: Service, given: Settings, options: &Options) -> Result
     ensure!(!is_redirected, "the service reads {DEFAULT_PATH}, and no other file: unset TRICORN_CONFIG");
     ensure!(!given.is_on("force-new-cluster"), "--force-new-cluster is for one start: run `tricorn server` with it by hand");
     for other in Service::ALL.into_iter().filter(|other| *other != service) {
-        ensure!(!other.is_active().await, "{} runs on this host: remove it with `tricorn uninstall --keep-program` first", other.unit());
+        ensure!(!other.is_active().await, "{} runs on this host: `systemctl disable --now` it first", other.unit());
     }
     plan_files(&flags_of(service), given, Path::new(DEFAULT_PATH), options.replace_config)
 }
