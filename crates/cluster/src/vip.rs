@@ -2,9 +2,10 @@
 //! leadership. So a server that is killed, stopped or cut off loses the address without having to act.
 
 mod check;
+mod connections;
 mod tenure;
 
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -16,10 +17,12 @@ use tricorn_store::{Leadership, Store};
 pub use check::{check_cluster, prepare_host};
 use tenure::{Step, Tenure, Timing};
 
-/// How long a former leader keeps the address. Meanwhile its successor announces it, and responses in flight go out.
+/// How long a deposed leader waits to hear of its successor.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(600);
+/// How much longer it keeps the address. Meanwhile its successor announces it, and responses in flight go out.
 const HANDOVER_GRACE: Duration = Duration::from_millis(200);
-/// How long closed connections get to send their last packet, which needs the address.
-const CLOSE_GRACE: Duration = Duration::from_millis(20);
+/// How long connections get to close. Their last packet needs the address.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(700);
 /// How often the holder reads the host's links.
 const LINK_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a leader that cannot hold the address logs that and hands over leadership. The other servers may be no better off.
@@ -28,16 +31,17 @@ const STEP_DOWN_INTERVAL: Duration = Duration::from_secs(30);
 /// Holds the virtual IP while this server leads.
 pub struct Holder<F> {
     address: FloatingAddress,
+    api_port: u16,
     store: Store,
     timing: Timing,
     set_withdrawn: F,
 }
 
 impl<F: Fn(bool) + Sync> Holder<F> {
-    /// `set_withdrawn(true)` must close the connections to `address`, and new ones until `set_withdrawn(false)`. Their clients would
+    /// `set_withdrawn(true)` must close the connections to `api`, and new ones until `set_withdrawn(false)`. Their clients would
     /// otherwise wait for data that can no longer reach them.
-    pub fn new(address: IpAddr, store: Store, election_timeout: Duration, set_withdrawn: F) -> Self {
-        Self { address: FloatingAddress(address), store, timing: Timing::new(election_timeout), set_withdrawn }
+    pub fn new(api: SocketAddr, store: Store, election_timeout: Duration, set_withdrawn: F) -> Self {
+        Self { address: FloatingAddress(api.ip()), api_port: api.port(), store, timing: Timing::new(election_timeout), set_withdrawn }
     }
 
     /// Runs until `stop` is cancelled. It then hands over leadership, so that the address does not wait for the rest of the shutdown.
@@ -53,14 +57,19 @@ impl<F: Fn(bool) + Sync> Holder<F> {
                 () = async { drop(leadership.wait_for(|now| !leads(now) || now.term != term).await) } => {}
                 () = async { stop.cancelled().await; self.store.step_down().await } => {}
             }
-            self.release().await;
+            self.release(term).await;
         }
     }
 
-    async fn release(&self) {
+    /// Gives up the address that was held in `term`.
+    async fn release(&self, term: u64) {
+        // The request that moved the leadership is answered only once the election is over.
+        let mut leadership = self.store.leadership();
+        let is_elected = async { drop(leadership.wait_for(|now| now.term == term || now.leader.is_some()).await) };
+        let _ = timeout(SUCCESSOR_TIMEOUT, is_elected).await;
         sleep(HANDOVER_GRACE).await;
         (self.set_withdrawn)(true);
-        sleep(CLOSE_GRACE).await;
+        let _ = timeout(CLOSE_TIMEOUT, connections::until_closed(SocketAddr::new(self.address.0, self.api_port))).await;
         match self.address.release().await {
             Ok(()) => tracing::info!(address = %self.address.0, "released the virtual IP"),
             Err(error) => tracing::warn!(address = %self.address.0, %error, "failed to release the virtual IP; it expires by itself"),

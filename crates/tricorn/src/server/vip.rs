@@ -45,7 +45,8 @@ pub(super) async fn run(server: Running<'_>, stop: &CancellationToken) -> Result
     check_cluster(address, &server.membership.settings, &server.store.members(false).await?)?;
     let api = server.api.clone();
     let set_withdrawn = move |is_withdrawn: bool| api.withdraw_address(is_withdrawn.then_some(address));
-    let holder = Holder::new(address, server.store.clone(), server.config.timing.election.1, set_withdrawn);
+    let holder =
+        Holder::new((address, server.config.api_port).into(), server.store.clone(), server.config.timing.election.1, set_withdrawn);
     // A thread of its own, like the store's: neither a flood of requests nor the start of the controllers may delay a renewal.
     let stop = stop.clone();
     let hold = move || tokio::runtime::Builder::new_current_thread().enable_all().build().map(|runtime| runtime.block_on(holder.run(stop)));
