@@ -91,14 +91,18 @@ async fn rotate(cluster: &TestCluster) {
     std::fs::write(&old_admin, &old).unwrap();
     let in_pod = async |file: &str| cluster.kubectl(&format!("exec bystander -- cat {IN_POD}/{file}")).await.result();
     let (old_ca, secret_token) = (in_pod("ca.crt").await.unwrap(), until_secret_token(cluster, "").await);
-    let old_pod = with_token(cluster, &old, "old-pod", &in_pod("token").await.unwrap());
+    let pod_token = in_pod("token").await.unwrap();
+    let old_pod = with_token(cluster, &old, "old-pod", &pod_token);
     let old_secret = with_token(cluster, &old, "old-secret", &secret_token);
     let old_credentials = [old_admin, old_pod, old_secret];
 
     let started = rotate_keys(cluster, "start").await.ok();
     assert!(started.contains("All servers and workers use the new keys"), "{started}");
     let new_secret = with_token(cluster, &old, "new-secret", &until_secret_token(cluster, &secret_token).await);
-    let new_pod = with_token(cluster, &old, "new-pod", &in_pod("token").await.unwrap());
+    let renewed = until("the pod has a new token", TIMEOUT, async || {
+        Some(in_pod("token").await?).filter(|token| *token != pod_token).ok_or_else(|| "it is unchanged".to_owned())
+    });
+    let new_pod = with_token(cluster, &old, "new-pod", &renewed.await);
     for kubeconfig in &old_credentials {
         whoami(kubeconfig).await.ok();
     }
