@@ -4,6 +4,7 @@ mod access;
 mod backups;
 mod configuration;
 mod install;
+mod load;
 mod monitoring;
 mod packages;
 mod rotation;

@@ -29,5 +29,5 @@ pub use python::python;
 pub use registry::{Registry, Scheme};
 pub use single_server::SingleServer;
 pub use upstream::seaweedfs;
-pub use upstream::{traefik, upstream};
+pub use upstream::{released, traefik, upstream};
 pub use wait::{until, within};

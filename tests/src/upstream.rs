@@ -1,12 +1,12 @@
-//! Installs and caches upstream binaries: Kubernetes, Helm and Traefik.
+//! Installs and caches the programs that run beside Tricorn: Kubernetes, Helm, Traefik, SeaweedFS and the last release.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::command::run_within;
 
-/// The timeout of the first installation.
-const INSTALL_TIMEOUT: Duration = Duration::from_mins(10);
+/// The timeout of the first installation, which may be a build.
+const INSTALL_TIMEOUT: Duration = Duration::from_mins(45);
 
 /// The path of a program that `deploy/upstream` installs. If installation is not possible here, prints why and returns `None`.
 ///
@@ -24,6 +24,11 @@ pub async fn traefik() -> Option<PathBuf> {
 /// The path of SeaweedFS, an S3 service, in the same way.
 pub async fn seaweedfs() -> Option<PathBuf> {
     install("conda", &["seaweedfs=4.18"], "weed").await
+}
+
+/// The path of the last release's binary, which is built on first use.
+pub async fn released() -> Option<PathBuf> {
+    install("released", &[], "tricorn").await
 }
 
 /// Runs a script of `deploy/`, which prints the folder that holds `program`.
