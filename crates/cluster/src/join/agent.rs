@@ -26,8 +26,7 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_hours(1);
 const RENEWAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), MAX_CHECK_INTERVAL);
 /// How often the agent refreshes the list of servers.
 const SERVER_LIST_INTERVAL: Duration = Duration::from_secs(30);
-/// How often the agent asks whether the cluster's keys were rotated. The first question comes this long after its components have started
-/// and fetched new tokens for the pods, because it also tells the server that they have.
+/// How often the agent asks whether the cluster's keys were rotated. The question also tells the server which certificates it uses.
 const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// After this the agent continues with the certificates and servers that it has.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
