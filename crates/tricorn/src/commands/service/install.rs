@@ -94,13 +94,14 @@ impl Args {
         let mut options = Options::from_arg_matches(&matches)?;
         options.replace_config |= self.options.replace_config;
         options.skip_checks |= self.options.skip_checks;
-        Box::pin(set_up(service, Settings::given(&flags_of(service), &matches)?, &options)).await
+        Box::pin(set_up(service, Settings::given(&flags_of(service), &matches)?, &options, true)).await
     }
 }
 
-/// Does what `tricorn install` does with these flags of the service.
+/// Does what `tricorn install` does with these flags of the service, but waits only for the API: after a restore, a worker may have to wait
+/// until its old Node is deleted.
 pub async fn install(service: Service, flags: &[OsString], options: &Options) -> Result<()> {
-    Box::pin(set_up(service, parse(service, flags)?, options)).await
+    Box::pin(set_up(service, parse(service, flags)?, options, false)).await
 }
 
 /// Fails if [`install`] would refuse these flags, whatever the data directory holds. It changes nothing.
@@ -131,9 +132,9 @@ async fn prepare(service: Service, given: Settings, options: &Options) -> Result
 }
 
 #[allow(clippy::print_stdout)]
-async fn set_up(service: Service, given: Settings, options: &Options) -> Result<()> {
+async fn set_up(service: Service, given: Settings, options: &Options, waits_for_node: bool) -> Result<()> {
     let (settings, changes) = prepare(service, given, options).await?;
-    let (probe, new_dir) = validate(service, &settings).await?;
+    let (mut probe, new_dir) = validate(service, &settings).await?;
 
     let plan = settings.parse::<doctor::HostFlags>()?.plan(service == Service::Server, probe.node.is_some());
     let mut findings = doctor::examine(plan).await?;
@@ -142,8 +143,9 @@ async fn set_up(service: Service, given: Settings, options: &Options) -> Result<
     let has_failure = findings.iter().any(|finding| finding.outcome == Outcome::Failed);
     ensure!(!has_failure || options.skip_checks, "this host failed a check, so nothing was changed: fix that, or add --skip-checks");
 
+    probe.node.take_if(|_| !waits_for_node);
     start(service, &changes, &probe).await?;
-    println!("{} is ready.", service.unit());
+    println!("{} is {}.", service.unit(), if waits_for_node { "ready" } else { "serving the API" });
     if let Some((data_dir, url)) = new_dir.zip(probe.urls.first())
         && ServerFile::read(&data_dir)?.is_some_and(|file| file.founder)
     {
@@ -221,7 +223,7 @@ async fn start(service: Service, changes: &[Change], probe: &Probe) -> Result<()
         eprintln!("starting {unit}");
         service.control(&["enable", "--quiet"]).await?;
         service.control(&[if was_active && !changes.is_empty() { "restart" } else { "start" }]).await?;
-        anyhow::Ok(probe.wait(service).await)
+        anyhow::Ok(probe.wait(service, began).await)
     };
     let failure = match started.await {
         Ok(Waited::Ready) => return Ok(()),

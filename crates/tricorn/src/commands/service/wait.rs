@@ -1,9 +1,10 @@
 //! Waits until a service that has just started is of use.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail};
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 use tokio::time::Instant;
@@ -36,10 +37,11 @@ pub(super) enum Waited {
 }
 
 impl Probe {
-    pub(super) async fn wait(&self, service: Service) -> Waited {
+    /// Waits for a service that was started at `began`.
+    pub(super) async fn wait(&self, service: Service, began: SystemTime) -> Waited {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let checked = self.check().await;
+            let checked = self.check(began).await;
             match checked {
                 _ if !service.is_active().await => return Waited::Exited,
                 Ok(()) => return Waited::Ready,
@@ -49,10 +51,10 @@ impl Probe {
         }
     }
 
-    async fn check(&self) -> Result<()> {
+    async fn check(&self, began: SystemTime) -> Result<()> {
         let mut outcome = Err(anyhow::anyhow!("it has not joined the cluster"));
         for url in self.urls.iter().filter(|_| self.pki.join(format!("{}.crt", self.identity)).exists()) {
-            let asked = tokio::time::timeout(REQUEST_TIMEOUT, self.ask(url)).await;
+            let asked = tokio::time::timeout(REQUEST_TIMEOUT, self.ask(url, began)).await;
             outcome = asked.context("no answer").flatten().with_context(|| url.clone());
             if outcome.is_ok() {
                 break;
@@ -61,7 +63,7 @@ impl Probe {
         outcome
     }
 
-    async fn ask(&self, url: &str) -> Result<()> {
+    async fn ask(&self, url: &str, began: SystemTime) -> Result<()> {
         let file = |extension: &str| self.pki.join(format!("{}.{extension}", self.identity));
         let kubeconfig = json!({
             "clusters": [{"name": "own", "cluster": {"server": url, "certificate-authority": self.pki.join("ca.crt")}}],
@@ -72,6 +74,11 @@ impl Probe {
         let client = tricorn_client::from_kubeconfig(&kubeconfig.to_string()).await?;
         client.request_text(http::Request::get("/readyz").body(Vec::new())?).await?;
         let Some(name) = &self.node else { return Ok(()) };
+        // The Node may still be Ready from before.
+        let lease = kube::Api::<Lease>::namespaced(client.clone(), "kube-node-lease").get(name).await?;
+        if lease.spec.and_then(|spec| spec.renew_time).is_none_or(|renewed| SystemTime::from(renewed.0) < began) {
+            bail!("the node {name} has sent no heartbeat");
+        }
         let status = kube::Api::<Node>::all(client).get(name).await?.status.unwrap_or_default();
         let ready = status.conditions.into_iter().flatten().find(|condition| condition.type_ == "Ready").unwrap_or_default();
         if ready.status != "True" {
