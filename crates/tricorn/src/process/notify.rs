@@ -27,7 +27,7 @@ pub fn start(parts: &[Part]) {
     for part in parts {
         let problem = match part {
             Part::Server => "waiting for a quorum of servers",
-            Part::Node => "starting the worker",
+            Part::Node => "starting the worker, or waiting for a server",
         };
         report(*part, Some(problem.to_owned()));
     }
