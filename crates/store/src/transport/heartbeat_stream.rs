@@ -67,8 +67,9 @@ impl HeartbeatStream {
         Ok(response.unwrap_or_else(|_| Err(unanswered())))
     }
 
+    /// The listener notices a closed connection only while it awaits a response, so the requests' channel is checked too.
     pub fn has_ended(&self) -> bool {
-        self.waiting.is_closed()
+        self.waiting.is_closed() || self.requests.is_closed()
     }
 }
 
@@ -120,6 +121,14 @@ mod tests {
         let (sent, started) = ([pending.len(), count(&mut arrived)], tokio::time::Instant::now());
         assert!(futures::future::join_all(pending).await.iter().all(Result::is_err));
         assert_eq!((sent, started.elapsed(), heartbeats.has_ended()), ([MAX_IN_FLIGHT; 2], TIMEOUT, true));
+    }
+
+    #[tokio::test]
+    async fn a_stream_whose_connection_closed_while_idle_has_ended() {
+        let (heartbeats, arrived, _response) = heartbeats();
+        assert!(!heartbeats.has_ended());
+        drop(arrived);
+        assert!(heartbeats.has_ended());
     }
 
     /// openraft backs off only if a member was unreachable.
