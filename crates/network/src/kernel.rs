@@ -1,4 +1,4 @@
-//! Interfaces to the kernel: iptables, IP sets, conntrack, routes and sysctls.
+//! Interfaces to the kernel: iptables, IP sets, conntrack, routes, sockets and sysctls.
 //!
 //! Every function acts on the network namespace of the thread that polls it.
 
@@ -8,4 +8,5 @@ pub mod ipset;
 pub mod iptables;
 pub mod netlink;
 mod nfnetlink;
+pub mod sockets;
 pub mod sysctl;

@@ -1,4 +1,5 @@
 //! The netlink protocol of netfilter, which IP sets, conntrack and nftables share: messages, attributes and a blocking socket.
+//! The listing of sockets uses the same framing.
 
 use std::io::{self, Read};
 use std::net::IpAddr;
@@ -42,9 +43,13 @@ pub(super) struct Request(Vec<u8>);
 
 impl Request {
     pub(super) fn new(subsystem: u8, command: u8, family: u8) -> Self {
-        let mut bytes = vec![0; HEADER_BYTES + FAMILY_HEADER_BYTES];
-        bytes[4..6].copy_from_slice(&u16::from_be_bytes([subsystem, command]).to_ne_bytes());
-        bytes[HEADER_BYTES] = family;
+        Self::with_header(u16::from_be_bytes([subsystem, command]), [family, 0, 0, 0])
+    }
+
+    pub(super) fn with_header(kind: u16, family_header: [u8; FAMILY_HEADER_BYTES]) -> Self {
+        let mut bytes = vec![0; HEADER_BYTES];
+        bytes[4..6].copy_from_slice(&kind.to_ne_bytes());
+        bytes.extend(family_header);
         Self(bytes)
     }
 
@@ -144,7 +149,7 @@ pub(super) async fn with_socket<T: Send + 'static>(work: impl FnOnce(&mut Socket
     tokio::task::spawn_blocking(move || work(&mut socket)).await.map_err(io::Error::other)?
 }
 
-/// A `NETLINK_NETFILTER` socket.
+/// A netlink socket.
 pub(super) struct Socket {
     socket: socket2::Socket,
     buffer: Vec<u8>,
@@ -152,7 +157,11 @@ pub(super) struct Socket {
 
 impl Socket {
     fn open() -> io::Result<Self> {
-        let socket = socket2::Socket::new(Domain::from(libc::AF_NETLINK), Type::RAW, Some(Protocol::from(libc::NETLINK_NETFILTER)))?;
+        Self::open_for(libc::NETLINK_NETFILTER)
+    }
+
+    pub(super) fn open_for(protocol: libc::c_int) -> io::Result<Self> {
+        let socket = socket2::Socket::new(Domain::from(libc::AF_NETLINK), Type::RAW, Some(Protocol::from(protocol)))?;
         socket.set_read_timeout(Some(TIMEOUT))?;
         Ok(Self { socket, buffer: vec![0; RECEIVE_BUFFER_BYTES] })
     }

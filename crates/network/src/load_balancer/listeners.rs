@@ -1,9 +1,8 @@
 //! Reports the ports that the host listens on in an annotation of its Node, so that no Service is given one of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{self, BufRead, BufReader};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::io;
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
@@ -16,14 +15,12 @@ use tricorn_client::load_balancers::{LISTENING_PORTS, LOCAL_EXTERNAL_IPS, Port, 
 use tricorn_client::{Informer, Objects};
 
 use super::LoadBalancerConfig;
-use crate::kernel::sysctl;
+use crate::kernel::{sockets, sysctl};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 /// An unconnected UDP socket on an ephemeral port is a client's, unless it stays for this long, as WireGuard's on 51820 does.
 const EPHEMERAL_UDP_AGE: Duration = Duration::from_secs(60);
 const DEFAULT_EPHEMERAL_PORTS: RangeInclusive<u16> = 32768..=60999;
-const TCP_LISTEN: &str = "0A";
-const UDP_UNCONNECTED: &str = "07";
 
 /// Keeps the annotation current. It never returns.
 pub(super) async fn report(config: &LoadBalancerConfig, nodes: &Informer<Node>, objects: &Objects) {
@@ -50,7 +47,10 @@ pub(super) async fn withdraw(node_name: &str, objects: &Objects) {
 async fn report_once(config: &LoadBalancerConfig, node: &Node, objects: &Objects, ages: &mut Ages) -> Result<(), String> {
     let addresses: Vec<IpAddr> = node_addresses(node).map(|(_, address)| address).chain(config.node_addresses.iter().copied()).collect();
     let scanned = tokio::task::spawn_blocking(move || scan(&addresses).map(|open| (open, ephemeral_ports()))).await;
-    let (open, ephemeral) = scanned.map_err(io::Error::other).flatten().map_err(|error| format!("read /proc/net: {error}"))?;
+    let (open, ephemeral) = scanned
+        .map_err(io::Error::other)
+        .flatten()
+        .map_err(|error| format!("list the sockets, which needs the kernel modules tcp_diag and udp_diag: {error}"))?;
     let reported = node.annotations().get(LISTENING_PORTS).and_then(|text| PortRanges::parse(text));
     let ports = PortRanges::covering(&ages.listeners(open, &ephemeral, reported.as_ref(), Instant::now()));
     let external = local_external_ips(node).map_err(|error| format!("list the host's addresses: {error}"))?;
@@ -108,47 +108,17 @@ fn ephemeral_ports() -> RangeInclusive<u16> {
 /// The ports on which a socket accepts packets to one of `addresses`. A socket on any other address, such as loopback or the cluster
 /// DNS address, loses nothing to a Service.
 fn scan(addresses: &[IpAddr]) -> io::Result<BTreeSet<Port>> {
-    let mut sockets = Vec::new();
-    for (file, protocol) in [("tcp", Protocol::Tcp), ("tcp6", Protocol::Tcp), ("udp", Protocol::Udp), ("udp6", Protocol::Udp)] {
-        for line in lines(file)? {
-            match (parse_socket(&line?), protocol) {
-                (Some((address, number, TCP_LISTEN)), Protocol::Tcp) | (Some((address, number, UDP_UNCONNECTED)), Protocol::Udp) => {
-                    sockets.push((address, Port { protocol, number }));
-                }
-                // The kernel lists TCP listeners first, and a busy host has very many connections.
-                (Some(_), Protocol::Tcp) => break,
-                _ => {}
-            }
-        }
+    let mut open = Vec::new();
+    for (protocol, listeners) in [(Protocol::Tcp, sockets::tcp_listeners()?), (Protocol::Udp, sockets::udp_listeners()?)] {
+        open.extend(listeners.iter().map(|local| (local.ip(), Port { protocol, number: local.port() })));
     }
-    for line in lines("sctp/eps")? {
-        sockets.extend(parse_sctp_endpoint(&line?).into_iter().flatten());
+    match std::fs::read_to_string("/proc/thread-self/net/sctp/eps") {
+        // The kernel has no SCTP.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        table => open.extend(table?.lines().filter_map(parse_sctp_endpoint).flatten()),
     }
     let is_exposed = |address: IpAddr| address.is_unspecified() || addresses.contains(&address);
-    Ok(sockets.into_iter().filter(|(address, _)| is_exposed(address.to_canonical())).map(|(_, port)| port).collect())
-}
-
-/// The lines of a table of sockets. There is none for a protocol that the kernel lacks.
-fn lines(file: &str) -> io::Result<impl Iterator<Item = io::Result<String>>> {
-    let file = match File::open(format!("/proc/thread-self/net/{file}")) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound && file != "tcp" => None,
-        opened => Some(opened?),
-    };
-    Ok(file.into_iter().flat_map(|file| BufReader::new(file).lines()))
-}
-
-/// The local address, port and state in `0: 0100007F:0016 00000000:0000 0A ...`. Addresses are 32-bit words in the host's byte order.
-fn parse_socket(line: &str) -> Option<(IpAddr, u16, &str)> {
-    let mut columns = line.split_whitespace();
-    let ((address, port), state) = (columns.nth(1)?.split_once(':')?, columns.nth(1)?);
-    let words = u128::from_str_radix(address, 16).ok()?.to_be_bytes();
-    let bytes: Vec<u8> = words.as_chunks::<4>().0.iter().flat_map(|word| u32::from_be_bytes(*word).to_ne_bytes()).collect();
-    let address = if address.len() == 8 {
-        Ipv4Addr::from(*bytes.last_chunk::<4>()?).into()
-    } else {
-        Ipv6Addr::from(*bytes.last_chunk::<16>()?).into()
-    };
-    Some((address, u16::from_str_radix(port, 16).ok()?, state))
+    Ok(open.into_iter().filter(|(address, _)| is_exposed(address.to_canonical())).map(|(_, port)| port).collect())
 }
 
 /// The columns are `ENDPT SOCK STY SST HBKT LPORT UID INODE LADDRS`, and state 10 is listening.
