@@ -14,7 +14,7 @@ use anyhow::{Context, Result, bail};
 use futures::future::join_all;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tricorn_store::{MemberInfo, Store};
+use tricorn_store::{MemberInfo, Store, WatchMessage};
 
 use crate::certificates::ServerCertificates;
 use crate::keys::KeySet;
@@ -51,9 +51,15 @@ impl Rotator {
                 tracing::warn!(error, "failed to follow the rotation of the cluster's keys; retrying");
             }
             last_error = error;
+            let changed = async {
+                // A store that has stopped ends every watch at once.
+                if matches!(changes.next().await, None | Some(WatchMessage::Canceled { .. })) {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+            };
             tokio::select! {
                 _ = keys.changed() => {}
-                Some(_) = changes.next() => {}
+                () = changed => {}
                 () = tokio::time::sleep(RETRY_DELAY), if !matches!(stepped, Ok(Step::Idle)) => {}
             }
         }
