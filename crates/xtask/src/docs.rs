@@ -69,7 +69,9 @@ fn is_repository_path(tree: &Tree, code: &str) -> bool {
     let is_path = code.chars().all(|letter| letter.is_ascii_alphanumeric() || "_-./*".contains(letter));
     let is_source = code.rsplit_once('.').is_some_and(|(name, kind)| !name.is_empty() && SOURCE_EXTENSIONS.contains(&kind));
     let is_known = |folder: &str| tree.contains_key(folder) || tree.contains_key(&format!("crates/{folder}"));
-    is_path && (is_source || code.split_once('/').is_some_and(|(first, _)| is_known(first)))
+    // A data directory has a folder of the same name as the crate.
+    let is_key_file = code.strip_prefix("pki/").is_some_and(|name| !name.contains('/'));
+    is_path && !is_key_file && (is_source || code.split_once('/').is_some_and(|(first, _)| is_known(first)))
 }
 
 /// The texts of all files whose path ends with `path`, since documents omit leading folders.

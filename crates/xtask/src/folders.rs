@@ -23,7 +23,8 @@ const MODULE_ORDER: &[(&str, &str)] = &[
     ("network", "error readiness kernel testing pods policy load_balancer"),
     (
         "cluster",
-        "text_file protocol error skew revocation node_names server_file keys secrets_key tokens backup certificates rotation history vip manifests status join routes",
+        "text_file protocol error skew revocation node_names server_file keys secrets_key tokens backup certificates rotation history vip
+         manifests status join routes",
     ),
     ("tricorn", "version units process progress yaml logging admin store agent config_file etcd server commands cli"),
 ];

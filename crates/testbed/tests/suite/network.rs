@@ -201,7 +201,7 @@ async fn the_client_reaches_a_slow_ipv6_server_at_the_address_in_the_kubeconfig(
     let get = format!("curl --silent --noproxy '*' --max-time 20 {}", file.read().unwrap().api.replace("https", "http"));
 
     assert_eq!(until_succeeds(&file, CLIENT, &get).await, "served");
-    assert_eq!(sh(&file, CLIENT, "printf %s $KUBECONFIG").await.unwrap(), file.dir().join("kubeconfig").to_str().unwrap());
+    assert_eq!(sh(&file, CLIENT, "printf %s $KUBECONFIG").await.unwrap(), file.dir().join("client-kubeconfig").to_str().unwrap());
     assert_eq!(sh(&file, "s1", "ip -4 address show eth0").await.unwrap(), "");
     assert!(until_succeeds(&file, "s1", "getent hosts s1.tricorn.test").await.starts_with("fd00:30::11 "));
     delay(&file, "s1", Delay { ms: 400, jitter_ms: 0 }).await.unwrap();
