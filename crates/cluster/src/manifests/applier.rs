@@ -197,7 +197,7 @@ async fn reconcile(api: &Api<DynamicObject>, manifest: &Manifest, own: &Stamp, k
 /// The fingerprint of an object that was deleted or has lost its label.
 const GONE: u64 = 0;
 
-/// Changes when an applied field does, since the API then gives that field to whoever changed it. Status updates leave it alone.
+/// Changes when an applied field does, since the API then moves that field to the writer's field manager. Status updates leave it alone.
 fn fingerprint(object: &ObjectMeta) -> u64 {
     let own = object.managed_fields.iter().flatten().find(|entry| entry.manager.as_deref() == Some(FIELD_MANAGER));
     let fields = own.and_then(|entry| entry.fields_v1.as_ref()).map(|fields| fields.0.to_string());

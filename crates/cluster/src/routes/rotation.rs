@@ -96,7 +96,7 @@ async fn finish(
                 status.lagging_workers.join(", ")
             )));
         }
-        // Their hash is that of the old CA, and whoever held its key could have created some.
+        // Join tokens pin the old CA's hash, and anyone with its key could have created some.
         let obsolete: &[&str] = if rotation.scope.has_authorities() { &[tokens::KEY_PREFIX] } else { &[] };
         if records.replace(&state.store, Some(&Rotation { phase: RotationPhase::Finished, ..rotation.clone() }), obsolete).await? {
             tracing::info!(

@@ -263,7 +263,7 @@ impl Change {
     fn write(&self, text: &str, is_secret: bool) -> Result<()> {
         let dir = self.path.parent().unwrap_or(&self.path);
         std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
-        // Every command reads the configuration, whoever runs it.
+        // Every command reads the configuration, also when a user other than root runs it.
         Ok(if is_secret { write_private(&self.path, text) } else { write_public(&self.path, text) }?)
     }
 }
