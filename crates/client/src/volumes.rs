@@ -22,6 +22,17 @@ pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// The older way to name a class. It takes precedence over `spec.storageClassName`.
 const BETA_STORAGE_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
+const CSI_NAME_PREFIX: &str = "kubernetes.io/csi/";
+
+/// The name of a CSI volume in a Node's `volumesInUse` and `volumesAttached`.
+pub fn csi_unique_name(driver: &str, handle: &str) -> String {
+    format!("{CSI_NAME_PREFIX}{driver}^{handle}")
+}
+
+/// The driver and the handle in a name that [`csi_unique_name`] made.
+pub fn parse_csi_unique_name(name: &str) -> Option<(&str, &str)> {
+    name.strip_prefix(CSI_NAME_PREFIX)?.split_once('^')
+}
 
 /// The class that a claim asks for. `Some("")` asks for no class; `None` leaves it to the default class.
 pub fn requested_class(claim: &PersistentVolumeClaim) -> Option<&str> {

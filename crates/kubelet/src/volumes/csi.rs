@@ -38,14 +38,10 @@ use crate::error::Result;
 
 pub(super) use publish::{Origin, refresh, set_up};
 pub(super) use source::Source;
+pub(super) use tricorn_client::volumes::csi_unique_name as unique_name;
 
 /// The directory of published volumes, below a pod's `volumes` in the kubelet directory.
 pub(super) const DIRECTORY: &str = "kubernetes.io~csi";
-
-/// The name of a volume in the Node's `volumesInUse` and `volumesAttached`.
-pub(super) fn unique_name(driver: &str, handle: &str) -> String {
-    format!("kubernetes.io/csi/{driver}^{handle}")
-}
 
 /// The name of a driver in metrics.
 pub(super) fn plugin_name(driver: &str) -> String {

@@ -6,10 +6,10 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::{VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
+use tricorn_client::volumes::{csi_unique_name, parse_csi_unique_name};
 
 use crate::framework::pods;
 
-const NAME_PREFIX: &str = "kubernetes.io/csi/";
 /// On a Node whose kubelet leaves attaching to this controller.
 const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
@@ -24,7 +24,7 @@ pub(super) struct VolumeId {
 /// The name in a Node's `volumesAttached` and `volumesInUse`.
 impl fmt::Display for VolumeId {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{NAME_PREFIX}{}^{}", self.driver, self.handle)
+        formatter.write_str(&csi_unique_name(&self.driver, &self.handle))
     }
 }
 
@@ -37,7 +37,7 @@ impl VolumeId {
 
     /// Parses a name in a Node's status.
     pub(super) fn parse(name: &str) -> Option<Self> {
-        let (driver, handle) = name.strip_prefix(NAME_PREFIX)?.split_once('^')?;
+        let (driver, handle) = parse_csi_unique_name(name)?;
         Some(Self { driver: driver.to_owned(), handle: handle.to_owned() })
     }
 
