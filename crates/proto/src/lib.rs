@@ -83,3 +83,31 @@ package!(
     device_plugin,
     "v1beta1"
 );
+
+/// The API of the node plugins of drivers for dynamic resource allocation (DRA).
+pub mod dra {
+    package!(
+        /// The messages, and the current service.
+        v1,
+        "k8s.io.kubelet.pkg.apis.dra.v1"
+    );
+    package!(
+        /// The service of older drivers.
+        v1beta1,
+        "k8s.io.kubelet.pkg.apis.dra.v1beta1"
+    );
+}
+
+/// How DRA drivers report the health of their devices.
+pub mod dra_health {
+    package!(
+        /// The messages, and the current service.
+        v1,
+        "v1"
+    );
+    package!(
+        /// The service of older drivers.
+        v1alpha1,
+        "v1alpha1"
+    );
+}
