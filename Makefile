@@ -10,7 +10,7 @@ MINUTES ?= 60
 CARGO := cargo
 ARM64 := aarch64-unknown-linux-gnu
 
-.PHONY: help up down status example build dist dist-pgo package package-arm64 test test-long test-systemd lint fix bench sim jepsen fuzz setup-build setup-dist setup-run setup-test setup-lint
+.PHONY: help up down status example build dist dist-pgo package package-arm64 test test-long test-systemd conformance lint fix bench sim jepsen fuzz setup-build setup-dist setup-run setup-test setup-lint
 
 help: ## List the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-13s %s\n", $$1, $$2}'
@@ -58,6 +58,9 @@ test-long: setup-build setup-run setup-test ## Run the long simulations, fault r
 test-systemd: build ## Install, restart, upgrade and remove the packages under a real systemd, in a container (root)
 	@deploy/setup package systemd client
 	deploy/systemd/test $(TRICORN)
+
+conformance: setup-run build ## Run Kubernetes' conformance tests, from the programs in E2E, against a fresh cluster (root)
+	deploy/conformance $(TRICORN) "$(E2E)" $(TARGET)/conformance $(UP_FLAGS)
 
 lint: setup-build setup-lint ## Check formatting, clippy, scripts, licences and the crates' layers; writes nothing
 	$(CARGO) fmt --all --check
