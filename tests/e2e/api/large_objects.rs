@@ -187,7 +187,7 @@ async fn upgraded(fixture: &Fixture, namespace: &str, others: &str) {
         assert!(service.spec.as_ref().unwrap().cluster_ip.is_some(), "{service:?}");
     }
     for deployment in of_release::<Deployment>(fixture, namespace).await {
-        let containers = deployment.spec.as_ref().unwrap().template.spec.as_ref().unwrap().containers.clone();
+        let containers = deployment.spec.template.spec.as_ref().unwrap().containers.clone();
         let main = containers.iter().find(|container| container.name == "main").unwrap();
         let environment: Vec<_> =
             main.env.iter().flatten().map(|one| (one.name.as_str(), one.value.as_deref().unwrap_or_default())).collect();
@@ -281,8 +281,7 @@ async fn a_release_of_three_hundred_objects_is_upgraded() {
     let left = fixture.manifest("left.yaml", &list(left));
     apply(&left, "").await.ok();
     let deployments = of_release::<Deployment>(&fixture, "applied").await;
-    let of =
-        |name: &str| deployments.iter().find(|deployment| deployment.name_any() == name).and_then(|found| found.spec.as_ref()?.replicas);
+    let of = |name: &str| deployments.iter().find(|deployment| deployment.name_any() == name).and_then(|found| found.spec.replicas);
     // The other Deployments' replicas have no manager left, so they return to the default.
     assert_eq!((of("part-0"), of("part-1")), (Some(1), Some(1)));
 }

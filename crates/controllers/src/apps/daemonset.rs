@@ -24,7 +24,7 @@ impl Workload for DaemonSet {
     const COMPONENT: &str = "daemonset-controller";
 
     fn label_selector(&self) -> Option<LabelSelector> {
-        Some(self.spec.as_ref()?.selector.clone())
+        Some(self.spec.selector.clone())
     }
 
     /// Each node backs off separately, so that a kubelet that rejects its pod does not delay the other nodes.
@@ -65,7 +65,7 @@ impl Controller {
         let control = &self.control;
         let Some(sync) = control.begin_sync(key) else { return Ok(Next::Done) };
         let set = sync.owner.as_ref();
-        let Some(spec) = &set.spec else { return Ok(Next::Done) };
+        let spec = &set.spec;
         let Some(selector) = labels::workload_selector(&spec.selector) else {
             let text = "This daemon set is selecting all pods. A non-empty selector is required.";
             control.recorder.event(set, EventKind::Warning, "SelectingAll", text);

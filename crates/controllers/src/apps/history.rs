@@ -65,12 +65,12 @@ impl<'a, O: Kind> History<'a, O> {
     pub(super) async fn record(&self, template: &PodTemplateSpec, collisions: Option<i32>) -> Result<Latest, RequestError> {
         let matches_template = matches_template(template);
         let (same, others): (Vec<_>, Vec<_>) = self.revisions.iter().partition(|revision| matches_template(revision));
-        let (number, collisions) = (others.last().map_or(0, |other| other.revision).saturating_add(1), collisions.unwrap_or(0));
+        let (number, collisions) = (others.last().and_then(|other| other.revision).unwrap_or(0).saturating_add(1), collisions.unwrap_or(0));
         // Of duplicates, take one that pods are running, so that they are not replaced.
         let Some(found) = same.into_iter().max_by_key(|revision| self.has_pods(revision)) else {
             return self.create(template, number, collisions).await;
         };
-        if found.revision < number && self.owner.meta().deletion_timestamp.is_none() {
+        if found.revision < Some(number) && self.owner.meta().deletion_timestamp.is_none() {
             let patch = json!({"metadata": {"resourceVersion": found.metadata.resource_version}, "revision": number});
             self.objects.merge::<ControllerRevision>(found.metadata.namespace.as_deref(), &found.name_any(), patch).await?;
         }
@@ -100,7 +100,7 @@ impl<'a, O: Kind> History<'a, O> {
     }
 
     fn new_revision(&self, template: &PodTemplateSpec, latest: &Latest, number: i64) -> ControllerRevision {
-        let mut revision = ControllerRevision { data: Some(RawExtension(data(template))), revision: number, ..Default::default() };
+        let mut revision = ControllerRevision { data: RawExtension(data(template)), revision: Some(number), ..Default::default() };
         revision.metadata.name = Some(latest.name.clone());
         revision.metadata.namespace = self.owner.namespace();
         revision.metadata.owner_references = Some(vec![controller_reference(self.owner)]);
@@ -153,5 +153,5 @@ fn matches_template(template: &PodTemplateSpec) -> impl Fn(&ControllerRevision) 
 
 /// The template that a revision holds.
 fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
-    PodTemplateSpec::deserialize(revision.data.as_ref()?.0.pointer("/spec/template")?).ok()
+    PodTemplateSpec::deserialize(revision.data.0.pointer("/spec/template")?).ok()
 }

@@ -24,7 +24,7 @@ impl Workload for StatefulSet {
     const COMPONENT: &str = "statefulset-controller";
 
     fn label_selector(&self) -> Option<LabelSelector> {
-        Some(self.spec.as_ref()?.selector.clone())
+        Some(self.spec.selector.clone())
     }
 
     fn accepts(&self, pod: &Pod) -> bool {
@@ -68,7 +68,7 @@ impl Controller {
         let control = &self.control;
         let Some(sync) = control.begin_sync(key) else { return Ok(Next::Done) };
         let set = sync.owner.as_ref();
-        let Some(spec) = &set.spec else { return Ok(Next::Done) };
+        let spec = &set.spec;
         let Some(selector) = labels::workload_selector(&spec.selector) else { return Ok(Next::Done) };
         let owned = control.claim(&sync).await?;
         let history = History::claim(&control.objects, &self.revisions, set, &selector, &owned).await?;

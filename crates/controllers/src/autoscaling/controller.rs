@@ -269,6 +269,7 @@ impl Evaluation<'_> {
         let mut before = self.autoscaler.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let since = before.find(|old| old.type_ == kind && old.status == status).and_then(|old| old.last_transition_time.clone());
         let new = HorizontalPodAutoscalerCondition {
+            observed_generation: None,
             type_: kind.to_owned(),
             status: status.to_owned(),
             reason: Some(reason.to_owned()),

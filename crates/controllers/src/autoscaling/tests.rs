@@ -82,7 +82,7 @@ fn autoscaler(name: &str, metrics: Value) -> Value {
 
 async fn replicas(h: &Harness) -> i32 {
     h.wait_idle().await;
-    h.get::<Deployment>("web").await.unwrap().spec.unwrap().replicas.unwrap()
+    h.get::<Deployment>("web").await.unwrap().spec.replicas.unwrap()
 }
 
 async fn wait_reason(h: &Harness, name: &str, reason: &str) -> Value {

@@ -26,22 +26,22 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "flow_schema");
     let objects = Objects::new(context.client.clone(), FIELD_MANAGER);
     let this = Controller { schemas: builder.watches(), levels: builder.reads(), objects, clock: context.clock.clone() };
-    let by_level = builder.index(|schema: &FlowSchema| Vec::from_iter(level(schema).map(str::to_owned)));
+    let by_level = builder.index(|schema: &FlowSchema| vec![level(schema).to_owned()]);
     builder.on_change(&this.levels, move |change, queue| {
         by_level.get(&change.latest().name_any()).iter().for_each(|schema| queue.add(Key::of(schema.as_ref())));
     });
     builder.reconcile(Arc::new(this), Controller::reconcile).await
 }
 
-fn level(schema: &FlowSchema) -> Option<&str> {
-    schema.spec.as_ref().map(|spec| spec.priority_level_configuration.name.as_str())
+fn level(schema: &FlowSchema) -> &str {
+    &schema.spec.priority_level_configuration.name
 }
 
 impl Controller {
     async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
         let Some(schema) = self.schemas.get(&key) else { return Ok(Next::Done) };
-        let condition = level(&schema).and_then(|level| plan(&schema, level, self.levels.named(level).is_some()));
-        let Some(condition) = condition else { return Ok(Next::Done) };
+        let level = level(&schema);
+        let Some(condition) = plan(&schema, level, self.levels.named(level).is_some()) else { return Ok(Next::Done) };
         let condition = FlowSchemaCondition { last_transition_time: Some(Time(self.clock.now())), ..condition };
         match self.objects.strategic_status::<FlowSchema>(None, &key.name, json!({"status": {"conditions": [condition]}})).await {
             Err(error) if !error.is_not_found() => Err(error),
@@ -56,10 +56,10 @@ fn plan(schema: &FlowSchema, level: &str, exists: bool) -> Option<FlowSchemaCond
         if exists { ("False", "Found", "and it exists") } else { ("True", "NotFound", "but there is no such object") };
     let message = format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {ending}");
     let mut conditions = schema.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let current = conditions.find(|condition| condition.type_.as_deref() == Some(CONDITION));
+    let current = conditions.find(|condition| condition.type_ == CONDITION);
     let is_current = current.is_some_and(|current| current.status.as_deref() == Some(status) && current.message.as_ref() == Some(&message));
     (!is_current).then(|| FlowSchemaCondition {
-        type_: Some(CONDITION.to_owned()),
+        type_: CONDITION.to_owned(),
         status: Some(status.to_owned()),
         reason: Some(reason.to_owned()),
         message: Some(message),

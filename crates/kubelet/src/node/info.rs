@@ -41,6 +41,7 @@ pub(super) fn node_info(config: &KubeletConfig, runtime: &RuntimeInfo) -> NodeSy
     let system = read("/etc/os-release");
     let swap_bytes = Meminfo::from_file("/proc/meminfo").map_or(0, |memory| memory.swap_total as i64);
     NodeSystemInfo {
+        running_in_user_namespace: None,
         machine_id: read("/etc/machine-id"),
         system_uuid: read("/sys/class/dmi/id/product_uuid"),
         boot_id: read("/proc/sys/kernel/random/boot_id"),

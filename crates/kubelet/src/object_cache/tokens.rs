@@ -92,6 +92,7 @@ fn checkpoint_key((uid, audience, seconds): &Key) -> String {
 fn token_request(pod: &Pod, audience: Option<&str>, seconds: i64) -> TokenRequest {
     TokenRequest {
         spec: Some(TokenRequestSpec {
+            attestations: None,
             audiences: audience.map(|audience| vec![audience.to_owned()]),
             expiration_seconds: Some(seconds),
             bound_object_ref: Some(BoundObjectReference {

@@ -178,8 +178,8 @@ fn controller_selector(pod: &PodInfo, cache: &Cache) -> Option<Selector> {
     let owner = pod.pod.owner_references().iter().find(|owner| owner.controller == Some(true))?;
     let key = Key::new(&pod.key.namespace, &owner.name);
     match owner.kind.as_str() {
-        "ReplicaSet" => parse_selector(Some(&cache.replica_sets.get(&key)?.spec.as_ref()?.selector)),
-        "StatefulSet" => parse_selector(Some(&cache.stateful_sets.get(&key)?.spec.as_ref()?.selector)),
+        "ReplicaSet" => parse_selector(Some(&cache.replica_sets.get(&key)?.spec.selector)),
+        "StatefulSet" => parse_selector(Some(&cache.stateful_sets.get(&key)?.spec.selector)),
         "ReplicationController" => Some(cache.replication_controllers.get(&key)?.spec.as_ref()?.selector.clone()?.into_iter().collect()),
         _ => None,
     }

@@ -39,8 +39,7 @@ pub(super) struct Plan {
 
 /// The pod template plus the tolerations and labels that every daemon pod gets.
 pub(super) fn daemon_template(set: &DaemonSet, hash: &str) -> PodTemplateSpec {
-    let spec = set.spec.clone().unwrap_or_default();
-    let mut template = spec.template;
+    let mut template = set.spec.template.clone();
     let pod = template.spec.get_or_insert_with(PodSpec::default);
     let tolerations = pod.tolerations.get_or_insert_with(Vec::new);
     let network = pod.host_network == Some(true);
@@ -193,11 +192,11 @@ impl<'a> RollingUpdate<'a> {
         hash: &str,
         now: Timestamp,
     ) -> Self {
-        let strategy = set.spec.as_ref().and_then(|spec| spec.update_strategy.clone()).unwrap_or_default();
+        let strategy = set.spec.update_strategy.clone().unwrap_or_default();
         if strategy.type_.as_deref() == Some("OnDelete") {
             return Self::default();
         }
-        let min_ready_seconds = set.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0);
+        let min_ready_seconds = set.spec.min_ready_seconds.unwrap_or(0);
         let daemons = |node: &'a Arc<Node>| {
             let name = node.metadata.name.as_deref().unwrap_or("");
             let daemon = |is_new| {
@@ -249,7 +248,7 @@ pub(super) fn status(
     now: Timestamp,
 ) -> DaemonSetStatus {
     let (pods_by_node, template_pod) = (by_node(owned), Pod { spec: template.spec.clone(), ..Pod::default() });
-    let min_ready_seconds = set.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0);
+    let min_ready_seconds = set.spec.min_ready_seconds.unwrap_or(0);
     let (mut desired, mut current, mut ready, mut available, mut updated, mut misscheduled) = (0, 0, 0, 0, 0, 0);
     for node in nodes {
         let on_node = pods_by_node.get(node.metadata.name.as_deref().unwrap_or("")).map(Vec::as_slice).unwrap_or_default();
@@ -369,8 +368,7 @@ mod tests {
     #[test]
     fn a_surge_deletes_an_old_pod_only_when_its_replacement_is_available() {
         let mut set = set();
-        set.spec.as_mut().unwrap().update_strategy =
-            serde_json::from_value(json!({"rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}})).unwrap();
+        set.spec.update_strategy = serde_json::from_value(json!({"rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}})).unwrap();
         let (template, nodes) = (daemon_template(&set, "h2"), ["a", "b"].map(|name| node(name, json!([]))));
         let daemon = |name: &str| labelled(on(pod(name, "Running"), &name[..1]), REVISION_HASH_LABEL, &format!("h{}", &name[1..]));
         let up = |name| ready(daemon(name), 1);

@@ -52,7 +52,7 @@ async fn a_revision_with_other_bytes_and_another_hash_keeps_its_pods() {
     let mut h = cluster().await;
     h.stop().await;
     let set: DaemonSet = h.create(workload(json!({}))).await;
-    let template = &set.spec.as_ref().unwrap().template;
+    let template = &set.spec.template;
     h.create::<ControllerRevision>(revision(&set, "earlier", json!(template))).await;
     let mut pod = templates::pod_from(&super::plan::pin_to_node(template, "w1"), "default", controller_reference(&set));
     pod.labels_mut().insert(REVISION_HASH_LABEL.into(), "earlier".into());
@@ -70,7 +70,7 @@ async fn a_hash_collision_is_counted_and_a_rollback_renumbers_its_revision() {
     let mut h = cluster().await;
     h.stop().await;
     let set: DaemonSet = h.create(workload(json!({}))).await;
-    h.create::<ControllerRevision>(revision(&set, &templates::hash(&set.spec.as_ref().unwrap().template, None), json!({}))).await;
+    h.create::<ControllerRevision>(revision(&set, &templates::hash(&set.spec.template, None), json!({}))).await;
     h.resume();
     h.wait_for::<DaemonSet>("web", |set| set.status.as_ref().unwrap().collision_count == Some(1)).await;
     let first = run_pods(&h).await[0].labels()[REVISION_HASH_LABEL].clone();
@@ -80,7 +80,7 @@ async fn a_hash_collision_is_counted_and_a_rollback_renumbers_its_revision() {
         h.wait_list::<Pod>(|all| all.len() == 1 && (all[0].labels()[REVISION_HASH_LABEL] == first) == is_first).await;
     }
 
-    h.wait_for::<ControllerRevision>(&format!("web-{first}"), |revision| revision.revision == 4).await;
+    h.wait_for::<ControllerRevision>(&format!("web-{first}"), |revision| revision.revision == Some(4)).await;
 }
 
 #[tokio::test]

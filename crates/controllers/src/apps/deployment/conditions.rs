@@ -11,8 +11,8 @@ pub(super) const REPLICA_FAILURE: &str = "ReplicaFailure";
 /// A new condition whose update and transition times are `now`.
 pub(super) fn condition(kind: &str, status: &str, reason: &str, message: String, now: Timestamp) -> DeploymentCondition {
     DeploymentCondition {
-        type_: kind.to_owned(),
-        status: status.to_owned(),
+        type_: Some(kind.to_owned()),
+        status: Some(status.to_owned()),
         reason: Some(reason.to_owned()),
         message: Some(message),
         last_transition_time: Some(Time(now)),
@@ -22,12 +22,13 @@ pub(super) fn condition(kind: &str, status: &str, reason: &str, message: String,
 
 /// The condition of type `kind`.
 pub(super) fn get<'a>(all: &'a [DeploymentCondition], kind: &str) -> Option<&'a DeploymentCondition> {
-    all.iter().find(|condition| condition.type_ == kind)
+    all.iter().find(|condition| condition.type_.as_deref() == Some(kind))
 }
 
 /// Adds or replaces a condition. Does nothing if status and reason are unchanged, and keeps the transition time if the status is.
 pub(super) fn set(all: &mut Vec<DeploymentCondition>, mut new: DeploymentCondition) {
-    if let Some(old) = get(all, &new.type_) {
+    let kind = new.type_.clone().unwrap_or_default();
+    if let Some(old) = get(all, &kind) {
         if old.status == new.status && old.reason == new.reason {
             return;
         }
@@ -35,11 +36,11 @@ pub(super) fn set(all: &mut Vec<DeploymentCondition>, mut new: DeploymentConditi
             new.last_transition_time.clone_from(&old.last_transition_time);
         }
     }
-    remove(all, &new.type_);
+    remove(all, &kind);
     all.push(new);
 }
 
 /// Removes the condition of type `kind`.
 pub(super) fn remove(all: &mut Vec<DeploymentCondition>, kind: &str) {
-    all.retain(|condition| condition.type_ != kind);
+    all.retain(|condition| condition.type_.as_deref() != Some(kind));
 }

@@ -63,7 +63,7 @@ pub(crate) async fn run(context: Context) -> Result<(), ControllerError> {
 }
 
 fn selector(deployment: &Deployment) -> Option<Selector> {
-    labels::workload_selector(&deployment.spec.as_ref()?.selector)
+    labels::workload_selector(&deployment.spec.selector)
 }
 
 impl Controller {
@@ -155,8 +155,7 @@ impl Controller {
         let namespace = deployment.metadata.namespace.as_deref();
         let Some(existing) = self.objects.get::<ReplicaSet>(namespace, &set.name_any()).await? else { return Err(error) };
         let ours = controller_of(&existing.metadata).is_some_and(|owner| Some(&owner.uid) == deployment.metadata.uid.as_ref());
-        let template = deployment.spec.as_ref().map(|spec| &spec.template);
-        if ours && template.is_some_and(|template| same_template(&existing, template)) {
+        if ours && same_template(&existing, &deployment.spec.template) {
             return Ok(());
         }
         let mut updated = deployment.clone();

@@ -44,7 +44,7 @@ pub(super) fn plan(deployment: &Deployment, sets: &ReplicaSets, all_pods: &[Arc<
     let conditions = updated.status.get_or_insert_with(Default::default).conditions.get_or_insert_with(Vec::new);
     status::update_paused_condition(deployment, conditions, now);
     let planner = Planner { stored: deployment, deployment: &updated, sets, now };
-    let paused = deployment.spec.as_ref().and_then(|spec| spec.paused).unwrap_or(false);
+    let paused = deployment.spec.paused.unwrap_or(false);
     if paused || planner.is_scaling_event() {
         return planner.scale_only();
     }
@@ -150,13 +150,13 @@ impl Planner<'_> {
     fn sync_new_set(&self, create: bool) -> Vec<Action> {
         let next = next_revision(&self.sets.old);
         let mut actions = Vec::new();
-        let min_ready = self.deployment.spec.as_ref().and_then(|spec| spec.min_ready_seconds);
+        let min_ready = self.deployment.spec.min_ready_seconds;
         let revision = match &self.sets.new {
             Some(set) => {
                 let annotations = revisions::annotations(self.deployment, Some(set), next);
                 let revision = annotations.get(REVISION).cloned();
                 let same_annotations = set.metadata.annotations.as_ref() == Some(&annotations);
-                let same_min_ready = set.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0) == min_ready.unwrap_or(0);
+                let same_min_ready = set.spec.min_ready_seconds.unwrap_or(0) == min_ready.unwrap_or(0);
                 if !same_annotations || !same_min_ready {
                     actions.push(Action::UpdateNewSet { set: set.clone(), annotations, min_ready_seconds: min_ready });
                 }
@@ -176,7 +176,7 @@ impl Planner<'_> {
     }
 
     fn new_set(&self, revision: i64) -> ReplicaSet {
-        let spec = self.deployment.spec.clone().unwrap_or_default();
+        let spec = self.deployment.spec.clone();
         let collisions = self.deployment.status.as_ref().and_then(|status| status.collision_count);
         let hash = templates::hash(&spec.template, collisions);
         let mut template = spec.template;
@@ -194,12 +194,8 @@ impl Planner<'_> {
         let mut annotations = revisions::annotations(self.deployment, None, revision);
         annotations.extend(self.scale_annotations());
         set.metadata.annotations = Some(annotations);
-        set.spec = Some(ReplicaSetSpec {
-            replicas: Some(replicas),
-            min_ready_seconds: spec.min_ready_seconds,
-            selector,
-            template: Some(template),
-        });
+        set.spec =
+            ReplicaSetSpec { replicas: Some(replicas), min_ready_seconds: spec.min_ready_seconds, selector, template: Some(template) };
         set
     }
 
@@ -265,7 +261,7 @@ impl Planner<'_> {
     fn scale_only(&self) -> Vec<Action> {
         let mut actions = self.sync_new_set(false);
         actions.extend(self.scale_proportionally());
-        let paused = self.deployment.spec.as_ref().and_then(|spec| spec.paused).unwrap_or(false);
+        let paused = self.deployment.spec.paused.unwrap_or(false);
         if paused {
             actions.extend(self.clean_up());
         }
@@ -317,7 +313,7 @@ impl Planner<'_> {
 
     /// Deletes empty old ReplicaSets beyond `revisionHistoryLimit`, lowest revision first.
     fn clean_up(&self) -> Vec<Action> {
-        let limit = self.deployment.spec.as_ref().and_then(|spec| spec.revision_history_limit);
+        let limit = self.deployment.spec.revision_history_limit;
         let Some(limit) = limit.filter(|limit| *limit != i32::MAX) else { return Vec::new() };
         let mut old: Vec<&Arc<ReplicaSet>> = self.sets.old.iter().filter(|set| set.metadata.deletion_timestamp.is_none()).collect();
         let surplus = old.len().saturating_sub(usize::try_from(limit).unwrap_or(0));

@@ -37,8 +37,7 @@ impl ReplicaSets {
     /// Sorts the owned ReplicaSets by age and finds the current one.
     pub(super) fn of(deployment: &Deployment, mut owned: Vec<Arc<ReplicaSet>>) -> Self {
         owned.sort_by(|a, b| created(a).cmp(&created(b)));
-        let template = deployment.spec.as_ref().map(|spec| &spec.template);
-        let at = owned.iter().position(|set| template.is_some_and(|template| same_template(set, template)));
+        let at = owned.iter().position(|set| same_template(set, &deployment.spec.template));
         let new = at.map(|at| owned.remove(at));
         Self { new, old: owned }
     }
@@ -56,7 +55,7 @@ pub(super) fn created(set: &ReplicaSet) -> (Option<i64>, Option<&str>) {
 
 /// Whether the ReplicaSet has this template, ignoring the hash label.
 pub(super) fn same_template(set: &ReplicaSet, template: &PodTemplateSpec) -> bool {
-    let Some(own) = set.spec.as_ref().and_then(|spec| spec.template.as_ref()) else { return false };
+    let Some(own) = &set.spec.template else { return false };
     if own.spec != template.spec {
         return false;
     }

@@ -12,12 +12,12 @@ pub(super) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 
 /// The Deployment's `spec.replicas`.
 pub(super) fn desired_replicas(deployment: &Deployment) -> i32 {
-    deployment.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
+    deployment.spec.replicas.unwrap_or(1)
 }
 
 /// Whether the strategy is `Recreate`: all old pods are deleted before new ones are created.
 pub(super) fn is_recreate(deployment: &Deployment) -> bool {
-    let strategy = deployment.spec.as_ref().and_then(|spec| spec.strategy.as_ref());
+    let strategy = deployment.spec.strategy.as_ref();
     strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("Recreate")
 }
 
@@ -40,7 +40,7 @@ pub(super) fn surge_and_unavailable(deployment: &Deployment) -> (i32, i32) {
         return (0, 0);
     }
     let desired = desired_replicas(deployment);
-    let strategy = deployment.spec.as_ref().and_then(|spec| spec.strategy.as_ref());
+    let strategy = deployment.spec.strategy.as_ref();
     let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
     let quarter = IntOrString::String("25%".to_owned());
     let surge = resolve_int_or_percent(rolling.and_then(|r| r.max_surge.as_ref()), desired, true, &quarter);
@@ -58,7 +58,7 @@ pub(super) fn max_unavailable(deployment: &Deployment) -> i32 {
 
 /// Replicas in a ReplicaSet's spec.
 pub(super) fn size(set: &ReplicaSet) -> i32 {
-    set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
+    set.spec.replicas.unwrap_or(1)
 }
 
 /// Sum of the sizes.

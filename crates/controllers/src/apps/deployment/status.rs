@@ -11,7 +11,7 @@ use super::scaling::{available, desired_replicas, max_unavailable, size};
 
 /// `progressDeadlineSeconds`, if set. `i32::MAX` means no deadline.
 pub(super) fn progress_deadline(deployment: &Deployment) -> Option<i32> {
-    deployment.spec.as_ref()?.progress_deadline_seconds.filter(|seconds| *seconds != i32::MAX)
+    deployment.spec.progress_deadline_seconds.filter(|seconds| *seconds != i32::MAX)
 }
 
 fn counts(sets: &ReplicaSets, count: impl Fn(&k8s_openapi::api::apps::v1::ReplicaSetStatus) -> i32) -> i32 {
@@ -108,7 +108,7 @@ pub(super) fn of_rollout(deployment: &Deployment, sets: &ReplicaSets, now: Times
         } else if has_progressed(&old, &new) {
             let text = format!("{subject} is progressing.");
             let mut progress = condition(PROGRESSING, "True", "ReplicaSetUpdated", text, now);
-            if let Some(current) = current.filter(|current| current.status == "True") {
+            if let Some(current) = current.filter(|current| current.status.as_deref() == Some("True")) {
                 progress.last_transition_time = current.last_transition_time;
             }
             remove(&mut conditions, PROGRESSING);
@@ -128,7 +128,8 @@ pub(super) fn of_rollout(deployment: &Deployment, sets: &ReplicaSets, now: Times
 
 fn replica_failure(sets: &ReplicaSets) -> Option<DeploymentCondition> {
     let from = |set: &ReplicaSet| {
-        let failure = set.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == REPLICA_FAILURE)?;
+        let failure =
+            set.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_.as_deref() == Some(REPLICA_FAILURE))?;
         Some(DeploymentCondition {
             type_: failure.type_.clone(),
             status: failure.status.clone(),
@@ -160,7 +161,7 @@ pub(super) fn update_paused_condition(deployment: &Deployment, conditions: &mut 
     if progress_deadline(deployment).is_none() {
         return;
     }
-    let paused = deployment.spec.as_ref().and_then(|spec| spec.paused).unwrap_or(false);
+    let paused = deployment.spec.paused.unwrap_or(false);
     let current = reason(get(conditions, PROGRESSING)).to_owned();
     if current == "ProgressDeadlineExceeded" {
         return;

@@ -36,7 +36,7 @@ impl Workload for ReplicaSet {
     const COMPONENT: &str = "replicaset-controller";
 
     fn label_selector(&self) -> Option<LabelSelector> {
-        Some(self.spec.as_ref()?.selector.clone())
+        Some(self.spec.selector.clone())
     }
 
     fn accepts(&self, pod: &Pod) -> bool {
@@ -48,7 +48,7 @@ impl Replicated for ReplicaSet {
     const QUEUE: &str = "replicaset";
 
     fn spec(&self) -> Option<Spec<'_>> {
-        let spec = self.spec.as_ref()?;
+        let spec = &self.spec;
         Some(Spec { replicas: spec.replicas, min_ready_seconds: spec.min_ready_seconds, template: spec.template.as_ref()? })
     }
 

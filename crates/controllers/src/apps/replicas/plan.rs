@@ -117,12 +117,13 @@ pub(super) fn status(
 ) -> ReplicaSetStatus {
     const FAILURE: &str = "ReplicaFailure";
     let mut conditions = old.conditions.unwrap_or_default();
-    conditions
-        .retain(|known| known.type_ != FAILURE || failure.as_ref().is_some_and(|(reason, _)| known.reason.as_deref() == Some(reason)));
-    if let Some((reason, message)) = failure.filter(|_| conditions.iter().all(|known| known.type_ != FAILURE)) {
+    conditions.retain(|known| {
+        known.type_.as_deref() != Some(FAILURE) || failure.as_ref().is_some_and(|(reason, _)| known.reason.as_deref() == Some(reason))
+    });
+    if let Some((reason, message)) = failure.filter(|_| conditions.iter().all(|known| known.type_.as_deref() != Some(FAILURE))) {
         conditions.push(ReplicaSetCondition {
-            type_: FAILURE.into(),
-            status: "True".into(),
+            type_: Some(FAILURE.into()),
+            status: Some("True".into()),
             reason: Some(reason.into()),
             message: Some(message),
             last_transition_time: Some(now.into()),

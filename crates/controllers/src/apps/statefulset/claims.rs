@@ -19,7 +19,7 @@ struct Retention {
 
 impl Retention {
     fn of(set: &StatefulSet) -> Self {
-        let policy = set.spec.as_ref().and_then(|spec| spec.persistent_volume_claim_retention_policy.as_ref());
+        let policy = set.spec.persistent_volume_claim_retention_policy.as_ref();
         Self {
             delete_with_set: policy.is_some_and(|policy| policy.when_deleted.as_deref() == Some("Delete")),
             delete_when_scaled: policy.is_some_and(|policy| policy.when_scaled.as_deref() == Some("Delete")),
@@ -28,7 +28,7 @@ impl Retention {
 }
 
 pub(super) fn templates(set: &StatefulSet) -> &[PersistentVolumeClaim] {
-    set.spec.as_ref().and_then(|spec| spec.volume_claim_templates.as_deref()).unwrap_or_default()
+    set.spec.volume_claim_templates.as_deref().unwrap_or_default()
 }
 
 /// The name of a template's claims, without the ordinal.
@@ -56,7 +56,7 @@ pub(super) fn new_claim(set: &StatefulSet, template: &PersistentVolumeClaim, ord
     let mut claim = PersistentVolumeClaim { metadata: template.metadata.clone(), spec: template.spec.clone(), status: None };
     claim.metadata.name = Some(name(set, template, ordinal));
     claim.metadata.namespace = set.namespace();
-    claim.labels_mut().extend(set.spec.iter().flat_map(|spec| spec.selector.match_labels.clone().unwrap_or_default()));
+    claim.labels_mut().extend(set.spec.selector.match_labels.clone().unwrap_or_default());
     if let Some(owners) = ownership(set, ordinal, None, &claim).update {
         claim.metadata.owner_references = Some(owners);
     }

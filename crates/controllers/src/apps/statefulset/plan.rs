@@ -51,8 +51,8 @@ pub(super) fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i32> {
 
 /// The ordinals that should have a pod.
 pub(super) fn ordinals(set: &StatefulSet) -> Range<i32> {
-    let first = set.spec.as_ref().and_then(|spec| spec.ordinals.as_ref()?.start).unwrap_or(0);
-    first..first.saturating_add(set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1))
+    let first = set.spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0);
+    first..first.saturating_add(set.spec.replicas.unwrap_or(1))
 }
 
 fn revision(pod: &Pod) -> Option<&str> {
@@ -72,7 +72,7 @@ struct Settings {
 
 impl Settings {
     fn of(set: &StatefulSet) -> Self {
-        let spec = set.spec.clone().unwrap_or_default();
+        let spec = set.spec.clone();
         let Range { start: first, end } = ordinals(set);
         let strategy = spec.update_strategy.unwrap_or_default();
         let partition = strategy.rolling_update.and_then(|rolling| rolling.partition).unwrap_or(0);
@@ -184,7 +184,7 @@ pub(super) fn new_pod(set: &StatefulSet, template: &PodTemplateSpec, revision: &
     pod.labels_mut().insert(REVISION_HASH_LABEL.to_owned(), revision.to_owned());
     let spec = pod.spec.get_or_insert_default();
     spec.hostname.clone_from(&pod.metadata.name);
-    spec.subdomain = set.spec.as_ref().and_then(|spec| spec.service_name.clone()).filter(|name| !name.is_empty());
+    spec.subdomain = set.spec.service_name.clone().filter(|name| !name.is_empty());
     let claim_volume = |template| {
         let source = PersistentVolumeClaimVolumeSource { claim_name: claims::name(set, template, ordinal), read_only: None };
         Volume { name: template.name_any(), persistent_volume_claim: Some(source), ..Volume::default() }
@@ -297,7 +297,7 @@ mod tests {
     #[test]
     fn a_pod_keeps_its_name_and_its_claims() {
         let set = set(json!({"replicas": 1, "serviceName": "db", "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {}}]}));
-        let pod = new_pod(&set, &set.spec.as_ref().unwrap().template, "r1", 4);
+        let pod = new_pod(&set, &set.spec.template, "r1", 4);
         assert_eq!(pod.metadata.name.as_deref(), Some("db-4"));
         let spec = pod.spec.unwrap();
         assert_eq!((spec.hostname.as_deref(), spec.subdomain.as_deref()), (Some("db-4"), Some("db")));

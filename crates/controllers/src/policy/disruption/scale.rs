@@ -57,9 +57,9 @@ pub(super) struct Scales {
 impl Scales {
     pub(super) fn new(builder: &mut Builder, budgets: &Informer<PodDisruptionBudget>, client: Client) -> Self {
         Self {
-            deployments: Cached::new(builder, budgets, |owner: &Deployment| owner.spec.as_ref()?.replicas),
-            replica_sets: Cached::new(builder, budgets, |owner: &ReplicaSet| owner.spec.as_ref()?.replicas),
-            stateful_sets: Cached::new(builder, budgets, |owner: &StatefulSet| owner.spec.as_ref()?.replicas),
+            deployments: Cached::new(builder, budgets, |owner: &Deployment| owner.spec.replicas),
+            replica_sets: Cached::new(builder, budgets, |owner: &ReplicaSet| owner.spec.replicas),
+            stateful_sets: Cached::new(builder, budgets, |owner: &StatefulSet| owner.spec.replicas),
             replication_controllers: Cached::new(builder, budgets, |owner: &ReplicationController| owner.spec.as_ref()?.replicas),
             client,
         }

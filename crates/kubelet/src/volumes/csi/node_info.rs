@@ -124,7 +124,7 @@ async fn write(objects: &Objects, node: &Node, existing: Option<CSINode>, driver
         let (name, uid) = (node.name_any(), node.uid().unwrap_or_default());
         let owner = OwnerReference { api_version: "v1".into(), kind: "Node".into(), name: name.clone(), uid, ..Default::default() };
         let metadata = ObjectMeta { name: Some(name), owner_references: Some(vec![owner]), ..Default::default() };
-        return objects.create(&CSINode { metadata, spec: CSINodeSpec { drivers } }).await.map(drop);
+        return objects.create(&CSINode { metadata, spec: CSINodeSpec { drivers }, status: None }).await.map(drop);
     };
     // Only `allocatable` can be updated. For any other change the entry has to be removed first.
     let is_changed = |old: &mut CSINodeDriver| {

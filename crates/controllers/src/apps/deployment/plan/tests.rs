@@ -25,12 +25,12 @@ fn deployment(replicas: i32, surge: i32, unavailable: i32) -> Deployment {
     };
     spec.selector.match_labels = Some([("app".to_owned(), "web".to_owned())].into());
     spec.template.metadata.get_or_insert_with(Default::default).labels = Some([("app".to_owned(), "web".to_owned())].into());
-    deployment.spec = Some(spec);
+    deployment.spec = spec;
     deployment
 }
 
 fn with_image(mut deployment: Deployment, image: &str) -> Deployment {
-    let spec = deployment.spec.as_mut().unwrap();
+    let spec = &mut deployment.spec;
     spec.template.metadata.get_or_insert_with(Default::default).annotations = Some([("image".to_owned(), image.to_owned())].into());
     deployment
 }
@@ -43,7 +43,7 @@ fn replica_set_of(deployment: &Deployment, revision: i64, size: i32, available: 
     set.metadata.uid = set.metadata.name.clone();
     set.metadata.creation_timestamp = Some(Time(at(created)));
     set.metadata.generation = Some(1);
-    set.spec.as_mut().unwrap().replicas = Some(size);
+    set.spec.replicas = Some(size);
     set.status = Some(ReplicaSetStatus {
         replicas: size,
         available_replicas: Some(available),
@@ -88,7 +88,7 @@ fn the_first_replica_set_is_created_at_full_size() {
     let Action::Create(set) = &actions[0] else { panic!("{actions:?}") };
     let hash = set.metadata.labels.as_ref().unwrap()[POD_TEMPLATE_HASH].clone();
     assert_eq!(set.metadata.name.as_deref(), Some(format!("web-{hash}").as_str()));
-    assert_eq!(set.spec.as_ref().unwrap().selector.match_labels.as_ref().unwrap()[POD_TEMPLATE_HASH], hash);
+    assert_eq!(set.spec.selector.match_labels.as_ref().unwrap()[POD_TEMPLATE_HASH], hash);
     assert_eq!(set.metadata.annotations.as_ref().unwrap()[MAX_REPLICAS], "4");
     let status = status_of(&actions);
     let progressing = get(status.conditions.as_deref().unwrap(), PROGRESSING).unwrap();
@@ -117,7 +117,7 @@ fn a_rolling_update_respects_max_surge_and_max_unavailable() {
                     Action::Scale { set, to, annotations } => {
                         let target = sets.iter_mut().find(|s| s.metadata.name == set.metadata.name).unwrap();
                         let target = Arc::make_mut(target);
-                        target.spec.as_mut().unwrap().replicas = Some(to);
+                        target.spec.replicas = Some(to);
                         target.metadata.annotations = Some(annotations);
                     }
                     Action::UpdateStatus(status) => deployment.status = Some(*status),
@@ -132,7 +132,7 @@ fn a_rolling_update_respects_max_surge_and_max_unavailable() {
             // All desired pods become available, and surplus pods are deleted.
             for set in &mut sets {
                 let set = Arc::make_mut(set);
-                let size = set.spec.as_ref().unwrap().replicas;
+                let size = set.spec.replicas;
                 let status = set.status.get_or_insert_with(Default::default);
                 status.replicas = size.unwrap();
                 status.available_replicas = size;
@@ -174,7 +174,7 @@ fn a_rollback_reuses_the_old_replica_set_with_a_new_revision() {
 #[test]
 fn recreate_waits_for_the_last_old_pod() {
     let mut old = deployment(2, 0, 0);
-    old.spec.as_mut().unwrap().strategy = Some(DeploymentStrategy { type_: Some("Recreate".into()), rolling_update: None });
+    old.spec.strategy = Some(DeploymentStrategy { type_: Some("Recreate".into()), rolling_update: None });
     let new = with_revision(with_image(old.clone(), "v2"), "1");
     let sets = ReplicaSets::of(&new, vec![replica_set_of(&old, 1, 2, 2, 1)]);
     assert_eq!(describe(&plan(&new, &sets, &[], at(10))), ["scale r1 2->0"]);
@@ -190,7 +190,7 @@ fn scaling_in_the_middle_of_a_rollout_keeps_the_proportions() {
     let old = deployment(10, 3, 2);
     let new = with_image(old.clone(), "v2");
     let mut bigger = with_revision(new.clone(), "2");
-    bigger.spec.as_mut().unwrap().replicas = Some(20);
+    bigger.spec.replicas = Some(20);
     let sets = ReplicaSets::of(&bigger, vec![replica_set_of(&old, 1, 8, 8, 1), replica_set_of(&new, 2, 5, 0, 2)]);
     let actions = plan(&bigger, &sets, &[], at(10));
     assert_eq!(describe(&actions), ["scale r1 8->14", "scale r2 5->9"]);
@@ -200,8 +200,8 @@ fn scaling_in_the_middle_of_a_rollout_keeps_the_proportions() {
 fn a_paused_deployment_scales_but_does_not_roll() {
     let old = deployment(2, 1, 0);
     let mut paused = with_revision(with_image(old.clone(), "v2"), "1");
-    paused.spec.as_mut().unwrap().paused = Some(true);
-    paused.spec.as_mut().unwrap().replicas = Some(4);
+    paused.spec.paused = Some(true);
+    paused.spec.replicas = Some(4);
     let sets = ReplicaSets::of(&paused, vec![replica_set_of(&old, 1, 2, 2, 1)]);
     let actions = plan(&paused, &sets, &[], at(10));
     assert_eq!(describe(&actions), ["scale r1 2->4"]);
