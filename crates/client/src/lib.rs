@@ -18,6 +18,7 @@ mod queue;
 mod reflector;
 mod remote;
 mod request_metrics;
+pub mod resource_claims;
 pub mod scheduling;
 pub mod streams;
 pub mod volumes;
