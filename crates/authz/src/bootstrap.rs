@@ -9,7 +9,6 @@ const CONTROLLERS: &str = include_str!("../tables/controllers.txt");
 const BUILTIN_CONTROLLERS: &str = include_str!("../tables/builtin_controllers.txt");
 const NAMESPACES: &str = include_str!("../tables/namespaces.txt");
 const RESOURCE_METRICS: &str = include_str!("../tables/resource_metrics.txt");
-const TRUST_BUNDLES: &str = include_str!("../tables/trust_bundles.txt");
 
 const API_VERSION: &str = "rbac.authorization.k8s.io/v1";
 const GROUP: &str = "rbac.authorization.k8s.io";
@@ -25,11 +24,6 @@ pub fn bootstrap_objects() -> Vec<Value> {
         (BUILTIN_CONTROLLERS, "system:controller:"),
         (NAMESPACES, ""),
     ])
-}
-
-/// The extra role and binding for clusters that serve ClusterTrustBundles, which let every service account read them.
-pub fn trust_bundle_objects() -> Vec<Value> {
-    objects(&[(TRUST_BUNDLES, "")])
 }
 
 fn objects(tables: &[(&str, &str)]) -> Vec<Value> {
@@ -211,10 +205,10 @@ mod tests {
         let objects = bootstrap_objects();
         let count = |kind: &str| objects.iter().filter(|o| o["kind"] == kind).count();
         let own = BUILTIN_CONTROLLERS.lines().filter(|line| line.starts_with("role ")).count();
-        assert_eq!((count("ClusterRole"), count("Role"), count("RoleBinding")), (71 + own, 8, 8));
+        assert_eq!((count("ClusterRole"), count("Role"), count("RoleBinding")), (75 + own, 8, 8));
         let of_controllers = |o: &&Value| o["metadata"]["name"].as_str().is_some_and(|n| n.starts_with("system:controller:"));
         let controllers = objects.iter().filter(of_controllers).filter(|o| o["kind"] == "ClusterRoleBinding").count();
-        assert_eq!((count("ClusterRoleBinding"), controllers), (51 + own, 38 + own));
+        assert_eq!((count("ClusterRoleBinding"), controllers), (55 + own, 41 + own));
         for binding in objects.iter().filter(|o| o["roleRef"].is_object()) {
             let role =
                 objects.iter().find(|r| r["kind"] == binding["roleRef"]["kind"] && r["metadata"]["name"] == binding["roleRef"]["name"]);

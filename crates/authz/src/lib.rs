@@ -20,7 +20,7 @@ mod rule;
 use serde_json::Value;
 
 pub use attributes::{Attributes, Decision, Outcome};
-pub use bootstrap::{bootstrap_objects, trust_bundle_objects};
+pub use bootstrap::bootstrap_objects;
 pub use escalation::{EscalationCheck, bound_role, escalation_waiver, only_changes_gc_fields};
 pub use node::{NodeAuthorizer, node_name_of, pod_secret_names};
 pub use rbac::Rbac;

@@ -90,7 +90,8 @@ impl Resource {
                         | "services"
                 ),
                 "storage.k8s.io" => self.plural != "csistoragecapacities",
-                group => group == "resource.k8s.io",
+                "resource.k8s.io" => self.plural != "devicetaintrules",
+                _ => false,
             }
     }
 
@@ -166,7 +167,7 @@ impl Catalog {
                         short_names: read_words(short),
                         categories: read_words(categories),
                         subresources: Vec::new(),
-                        storage_version: storage_version(group, version).to_owned(),
+                        storage_version: storage_version(group).to_owned(),
                         definition: definition_name(group, version, kind),
                     });
                 }
@@ -179,9 +180,9 @@ impl Catalog {
     }
 }
 
-/// The storage version. Only `autoscaling` serves more than one version.
-fn storage_version<'a>(group: &str, version: &'a str) -> &'a str {
-    if group == "autoscaling" { "v2" } else { version }
+/// The version in which the objects of a group are stored.
+fn storage_version(group: &str) -> &'static str {
+    if group == "autoscaling" { "v2" } else { "v1" }
 }
 
 fn read_verbs(text: &str) -> Vec<String> {
@@ -265,7 +266,7 @@ mod tests {
                 resource.plural
             );
         }
-        assert_eq!(catalog().resources().count(), 69);
+        assert_eq!(catalog().resources().count(), 73);
     }
 
     #[test]

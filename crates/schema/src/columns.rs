@@ -85,6 +85,7 @@ fn columns(group: &str, kind: &str) -> &'static [Column] {
         ("rbac.authorization.k8s.io", "RoleBinding" | "ClusterRoleBinding") => auth::BINDING,
         ("certificates.k8s.io", "CertificateSigningRequest") => auth::CSR,
         ("certificates.k8s.io", "ClusterTrustBundle") => auth::TRUST_BUNDLE,
+        ("certificates.k8s.io", "PodCertificateRequest") => auth::POD_CERTIFICATE_REQUEST,
         ("", "ServiceAccount") => auth::SERVICE_ACCOUNT,
         ("", "Secret") => auth::SECRET,
         _ => cluster::columns(group, kind).unwrap_or(DEFAULT_COLUMNS),

@@ -29,7 +29,8 @@ pub fn selectable_fields(group: &str, kind: &str) -> &'static [&'static str] {
         ("", "ReplicationController") => &["metadata.name", "metadata.namespace", "status.replicas"],
         ("batch", "Job") => &["metadata.name", "metadata.namespace", "status.successful"],
         ("certificates.k8s.io", "CertificateSigningRequest" | "ClusterTrustBundle") => &["metadata.name", "spec.signerName"],
-        ("resource.k8s.io", "ResourceSlice") => &["metadata.name", "spec.nodeName", "spec.driver"],
+        ("certificates.k8s.io", "PodCertificateRequest") => &["metadata.name", "spec.signerName", "spec.podName", "spec.nodeName"],
+        ("resource.k8s.io", "ResourceSlice") => &["metadata.name", "spec.nodeName", "spec.driver", "spec.pool.name"],
         ("events.k8s.io", "Event") => &[
             "metadata.name",
             "metadata.namespace",

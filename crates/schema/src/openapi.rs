@@ -294,7 +294,7 @@ fn security_schemes() -> Value {
 }
 
 fn info() -> Value {
-    json!({"title": "Kubernetes", "version": "v1.36.2"})
+    json!({"title": "Kubernetes", "version": "v1.37.0"})
 }
 
 /// The given names and all that they refer to, transitively.

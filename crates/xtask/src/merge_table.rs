@@ -13,7 +13,7 @@ use serde_json::Value;
 /// Pinned, since the table depends on the version.
 const PACKAGE: &str = "kubernetes-validate==1.37.0";
 /// The file in the package that defines the types of our API level.
-const MEMBER: &str = "kubernetes_validate/kubernetes-json-schema/v1.36.0-local/_definitions.json";
+const MEMBER: &str = "kubernetes_validate/kubernetes-json-schema/v1.37.0-local/_definitions.json";
 /// The table's header comment.
 const HEADER: &str = "\
 # How lists and maps merge: TYPE FIELD (. for the type itself), then list=, patch=, key=, map= as OpenAPI's x-kubernetes extensions say.

@@ -58,7 +58,7 @@ const RESPONSES: &[&str] = &[
 /// Returns the table.
 pub fn table() -> Result<String> {
     let mut messages = source::read()?;
-    newer_fields::add(&mut messages);
+    newer_fields::add(&mut messages)?;
     let mut builder = TableBuilder::new(&messages);
     for resource in catalog().resources() {
         builder.root(&resource.definition)?;

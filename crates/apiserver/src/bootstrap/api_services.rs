@@ -20,7 +20,7 @@ const AT_START: &str = "onstart";
 const CONTINUOUSLY: &str = "true";
 
 /// `groupPriorityMinimum` by the first word of a group, as upstream has it.
-const PRIORITIES: [(&str, u32); 20] = [
+const PRIORITIES: [(&str, u32); 21] = [
     ("", 18000),
     ("apps", 17800),
     ("events", 17750),
@@ -41,6 +41,7 @@ const PRIORITIES: [(&str, u32); 20] = [
     ("discovery", 16200),
     ("resource", 16200),
     ("flowcontrol", 16100),
+    ("storagemigration", 15800),
 ];
 
 /// The APIServices of built-in groups. `apiregistration.k8s.io` itself has none.

@@ -12,9 +12,6 @@ const NAMESPACES: [&str; 4] = ["kube-system", "default", "kube-public", "kube-no
 pub(super) fn all(bootstrap: &Bootstrap) -> Vec<Value> {
     let mut all = namespaces();
     all.extend(tricorn_authz::bootstrap_objects());
-    if bootstrap.storage.handlers.load().any_version("certificates.k8s.io", "clustertrustbundles").is_some() {
-        all.extend(tricorn_authz::trust_bundle_objects());
-    }
     for (name, value, what) in [
         ("system-node-critical", 2_000_001_000, "Used for system critical pods that must not be moved from their current node."),
         (

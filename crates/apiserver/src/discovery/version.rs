@@ -3,7 +3,7 @@
 use serde_json::json;
 
 /// The version of Kubernetes whose API this crate serves.
-pub const KUBERNETES_VERSION: &str = "v1.36.2";
+pub const KUBERNETES_VERSION: &str = "v1.37.0";
 
 /// The Kubernetes version with Tricorn's as build metadata.
 pub(crate) fn git_version() -> String {
@@ -14,11 +14,11 @@ pub(crate) fn git_version() -> String {
 pub(crate) fn info() -> serde_json::Value {
     json!({
         "major": "1",
-        "minor": "36",
+        "minor": "37",
         "emulationMajor": "1",
-        "emulationMinor": "36",
+        "emulationMinor": "37",
         "minCompatibilityMajor": "1",
-        "minCompatibilityMinor": "35",
+        "minCompatibilityMinor": "36",
         "gitVersion": git_version(),
         "gitCommit": option_env!("TRICORN_COMMIT").unwrap_or_default(),
         "gitTreeState": "clean",

@@ -173,8 +173,9 @@ impl ResourceHandler {
         self.is_builtin()
             && match self.group.as_str() {
                 "admissionregistration.k8s.io" | "apiextensions.k8s.io" | "apiregistration.k8s.io" => false,
-                "coordination.k8s.io" | "node.k8s.io" | "policy" => false,
-                "certificates.k8s.io" => self.plural != "clustertrustbundles",
+                "coordination.k8s.io" | "node.k8s.io" | "policy" | "storagemigration.k8s.io" => false,
+                "certificates.k8s.io" => self.plural == "certificatesigningrequests",
+                "resource.k8s.io" => self.plural != "devicetaintrules",
                 "storage.k8s.io" => matches!(self.plural.as_str(), "storageclasses" | "volumeattributesclasses"),
                 _ => true,
             }

@@ -125,7 +125,8 @@ impl ResourceHandler {
     /// attribute them to the writer.
     pub(crate) async fn stored_to_internal(&self, object: &Arc<Object>) -> Result<Arc<Value>, Status> {
         Ok(match &self.source {
-            Source::Builtin(_) => object.shared_value(),
+            Source::Builtin(_) if gvk::split_api_version(object.api_version()) == self.storage() => object.shared_value(),
+            Source::Builtin(_) => Arc::new(self.to_current_storage_version(object.value()).into_owned()),
             Source::Custom(kind) if kind.webhook.is_some() => self.converted(object.clone()).await?.parse_uncached(),
             Source::Custom(_) => Arc::new(self.to_served_version(object.value())),
         })
@@ -162,7 +163,7 @@ impl ResourceHandler {
         }
     }
 
-    /// Converts a stored built-in object to the current storage version. Data imported from another Kubernetes may be in an older one.
+    /// Converts a stored built-in object to the current storage version. An earlier release, or another Kubernetes, may have stored an older one.
     pub(crate) fn to_current_storage_version<'v>(&self, value: &'v Value) -> Cow<'v, Value> {
         let (group, version) = self.storage();
         if !self.is_builtin() || gvk::split_api_version(object_meta::api_version(value)) == (group, version) {

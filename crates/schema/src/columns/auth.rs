@@ -4,7 +4,7 @@ use serde_json::Value;
 use tricorn_meta::json::{int, list, text};
 use tricorn_meta::time;
 
-use super::cell::{Cell, Column, NONE, col, wide};
+use super::cell::{Cell, Column, NONE, col, labels, last_true_condition, wide};
 
 pub(super) const SERVICE_ACCOUNT: &[Column] = &[col("Name", Cell::Name), col("Age", Cell::Age)];
 
@@ -34,6 +34,16 @@ pub(super) const CSR: &[Column] = &[
 ];
 
 pub(super) const TRUST_BUNDLE: &[Column] = &[col("Name", Cell::Name), col("SignerName", Cell::Text("spec.signerName"))];
+
+pub(super) const POD_CERTIFICATE_REQUEST: &[Column] = &[
+    col("Name", Cell::Name),
+    col("PodName", Cell::TextOrEmpty("spec.podName")),
+    col("ServiceAccountName", Cell::TextOrEmpty("spec.serviceAccountName")),
+    col("NodeName", Cell::TextOrEmpty("spec.nodeName")),
+    col("SignerName", Cell::TextOrEmpty("spec.signerName")),
+    col("State", Cell::Computed(|o, _| last_true_condition(o, &["Issued", "Denied", "Failed"]).unwrap_or("Pending").to_owned())),
+    col("UnverifiedUserAnnotations", Cell::Computed(|o, _| labels(o, "spec.unverifiedUserAnnotations"))),
+];
 
 fn subjects(binding: &Value, kind: &str) -> String {
     let of_kind = list(binding, "subjects").iter().filter(|s| text(s, "kind") == kind);

@@ -187,3 +187,9 @@ fn names_of(spec: Option<&Value>, key: &str) -> String {
 pub(super) fn age_at(object: &Value, path: &str, now: Timestamp) -> String {
     time::age(text(object, path), now)
 }
+
+/// The type of the last status condition that is true and one of `types`.
+pub(super) fn last_true_condition<'a>(object: &'a Value, types: &[&str]) -> Option<&'a str> {
+    let conditions = list(object, "status.conditions").iter().filter(|condition| text(condition, "status") == "True");
+    conditions.map(|condition| text(condition, "type")).rfind(|name| types.contains(name))
+}

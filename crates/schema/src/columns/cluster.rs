@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use tricorn_meta::json::{get, list, strings, text};
 
-use super::cell::{Cell, Column, col};
+use super::cell::{Cell, Column, age_at, col, last_true_condition};
 
 pub(super) fn columns(group: &str, kind: &str) -> Option<&'static [Column]> {
     Some(match (group, kind) {
@@ -133,8 +133,32 @@ pub(super) fn columns(group: &str, kind: &str) -> Option<&'static [Column]> {
                 ]
             }
         }
+        ("resource.k8s.io", "DeviceTaintRule") => DEVICE_TAINT_RULE,
+        ("storagemigration.k8s.io", "StorageVersionMigration") => MIGRATION,
         _ => return None,
     })
+}
+
+const DEVICE_TAINT_RULE: &[Column] = &[
+    col("Name", Cell::Name),
+    col("Key", Cell::TextOrEmpty("spec.taint.key")),
+    col("Value", Cell::TextOrEmpty("spec.taint.value")),
+    col("Effect", Cell::TextOrEmpty("spec.taint.effect")),
+    col("TimeAdded", Cell::Computed(|o, now| age_at(o, "spec.taint.timeAdded", now))),
+    col("Age", Cell::Age),
+];
+
+const MIGRATION: &[Column] = &[
+    col("Name", Cell::Name).format(""),
+    col("Resource", Cell::Computed(|o, _| migrated_resource(o))),
+    col("Status", Cell::Computed(|o, _| last_true_condition(o, &["Running", "Failed", "Succeeded"]).unwrap_or("Unknown").to_owned())),
+];
+
+fn migrated_resource(migration: &Value) -> String {
+    match (text(migration, "spec.resource.resource"), text(migration, "spec.resource.group")) {
+        (resource, "") => resource.to_owned(),
+        (resource, group) => format!("{resource}.{group}"),
+    }
 }
 
 /// The number of keys in `data` and `binaryData`.

@@ -27,6 +27,7 @@ pub(super) fn stateful_set(object: &mut Value) {
     let rolls = strategy.get("type").and_then(Value::as_str) == Some("RollingUpdate");
     if let Some(rolling) = strategy.get_mut("rollingUpdate").and_then(Value::as_object_mut).filter(|_| rolls) {
         set_if_missing(rolling, "partition", || json!(0));
+        set_if_missing(rolling, "maxUnavailable", || json!(1));
     }
 }
 

@@ -27,10 +27,11 @@ fn initial_status(group: &str, kind: &str) -> Option<Value> {
         | ("batch", "Job" | "CronJob")
         | ("apiregistration.k8s.io", "APIService")
         | ("apiextensions.k8s.io", "CustomResourceDefinition")
-        | ("certificates.k8s.io", "CertificateSigningRequest")
+        | ("certificates.k8s.io", "CertificateSigningRequest" | "PodCertificateRequest")
         | ("flowcontrol.apiserver.k8s.io", "FlowSchema" | "PriorityLevelConfiguration")
         | ("networking.k8s.io", "ServiceCIDR")
-        | ("resource.k8s.io", "ResourceClaim")
+        | ("resource.k8s.io", "ResourceClaim" | "DeviceTaintRule")
+        | ("storagemigration.k8s.io", "StorageVersionMigration")
         | ("admissionregistration.k8s.io", "ValidatingAdmissionPolicy") => json!({}),
         _ => return None,
     })
@@ -53,7 +54,7 @@ pub fn has_generation(group: &str, kind: &str) -> bool {
         | "discovery.k8s.io" => true,
         "networking.k8s.io" => matches!(kind, "Ingress" | "IngressClass" | "NetworkPolicy"),
         "scheduling.k8s.io" => kind == "PriorityClass",
-        "resource.k8s.io" => matches!(kind, "ResourceSlice" | "DeviceClass"),
+        "resource.k8s.io" => matches!(kind, "ResourceSlice" | "DeviceClass" | "DeviceTaintRule"),
         "" => matches!(kind, "Pod" | "ReplicationController" | "PodTemplate"),
         _ => false,
     }
