@@ -14,6 +14,7 @@ mod inspect;
 mod join;
 mod kubeconfig;
 mod pair;
+mod pod_certificate;
 mod provider;
 mod request;
 mod requested;
@@ -33,6 +34,7 @@ pub use inspect::{CertificateInfo, Subject, certificate_info, names, not_after, 
 pub use join::{JoinToken, Role, new_secret};
 pub use kubeconfig::{Credentials, Kubeconfig};
 pub use pair::{first_key, key_pair_error};
+pub use pod_certificate::{IssuedLeaf, POD_KEY_TYPES, PodKey, certificate_blocks, check_stub_request};
 pub use provider::provider;
 pub use request::{SigningRequest, check_issued};
 pub use requested::{AlternativeNames, KeyUsages, VerifiedRequest, new_request, was_requested};

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 
 use rcgen::{KeyPair, PublicKeyData, SigningKey};
 use x509_parser::extensions::{GeneralName, ParsedExtension};
-use x509_parser::prelude::{X509Certificate, X509CertificationRequest};
+use x509_parser::prelude::{SubjectPublicKeyInfo, X509Certificate, X509CertificationRequest};
 
 use crate::authority::key_pair;
 use crate::inspect::{ip_address, parse};
@@ -78,13 +78,7 @@ impl VerifiedRequest {
     pub(crate) fn new(request: &X509CertificationRequest<'_>, subject: Subject) -> Result<Self, String> {
         let info = &request.certification_request_info;
         let key = &info.subject_pki;
-        // These are the algorithms of TLS, so a key that fails here could not be used to connect either.
-        let is_signed = algorithms().all.iter().any(|algorithm| {
-            let key_type = der::value(der::SEQUENCE, &algorithm.public_key_alg_id());
-            key.raw.windows(key_type.len()).any(|bytes| bytes == key_type)
-                && algorithm.verify_signature(&key.subject_public_key.data, info.raw, &request.signature_value.data).is_ok()
-        });
-        if !is_signed {
+        if !is_self_signed(request) {
             return Err("unable to verify certificate request signature: the key must be ECDSA on P-256, P-384 or P-521, Ed25519, or RSA \
                         with 2048 to 8192 bits, and the hash SHA-256 or stronger"
                 .to_owned());
@@ -144,6 +138,22 @@ impl VerifiedRequest {
         ];
         der::value(der::SEQUENCE, &extensions.into_iter().flatten().flatten().collect::<Vec<u8>>())
     }
+}
+
+/// Whether a request is signed by its own key. The algorithms are those of TLS, so a key that fails could not be used to connect either.
+pub(crate) fn is_self_signed(request: &X509CertificationRequest<'_>) -> bool {
+    let info = &request.certification_request_info;
+    let key = &info.subject_pki;
+    algorithms().all.iter().any(|algorithm| {
+        has_key_type(key, &algorithm.public_key_alg_id())
+            && algorithm.verify_signature(&key.subject_public_key.data, info.raw, &request.signature_value.data).is_ok()
+    })
+}
+
+/// Whether a key has this algorithm identifier, which is given without its outer sequence.
+pub(crate) fn has_key_type(key: &SubjectPublicKeyInfo<'_>, algorithm: &[u8]) -> bool {
+    let key_type = der::value(der::SEQUENCE, algorithm);
+    key.raw.windows(key_type.len()).any(|bytes| bytes == key_type)
 }
 
 /// Generates a key and a signing request for it. Returns both as PEM, the key first.
