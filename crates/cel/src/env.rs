@@ -6,6 +6,7 @@ use ahash::AHashMap;
 use cel::common::ast::operators::{INDEX, OPT_INDEX, OPT_SELECT};
 
 use crate::ast::{Expr, ExprKind};
+use crate::estimate::Sizes;
 use crate::types::MAX_NAME_BYTES;
 use crate::value::{JSON_PATCH, OBJECT};
 use crate::{CompileError, Estimate, Overload, Program, Schema, Type, check, estimate, library, parse, standard};
@@ -33,6 +34,7 @@ pub(crate) fn overloads_of(function: &str) -> &'static [Overload] {
 pub struct Env {
     variables: Vec<(Arc<str>, Type)>,
     mutation: bool,
+    bindings: bool,
 }
 
 impl Env {
@@ -53,9 +55,14 @@ impl Env {
         Env { mutation: true, ..self }
     }
 
+    /// Adds the macro `cel.bind(name, value, result)`.
+    pub(crate) fn with_bindings(self) -> Env {
+        Env { bindings: true, ..self }
+    }
+
     /// Parses an expression, and checks its types and literals.
     pub fn check(&self, source: &str) -> Result<Checked, CompileError> {
-        let mut expr = parse::parse(source)?;
+        let mut expr = parse::parse(source, self.bindings)?;
         check::check(self, &mut expr).map_err(|issues| CompileError::from_issues(source, issues))?;
         Ok(Checked { expr })
     }
@@ -138,7 +145,11 @@ impl Checked {
 
     /// The least and the most that an evaluation can cost, if every variable has the schema `root`.
     pub fn estimate_cost(&self, root: Option<&Schema>) -> Estimate {
-        estimate::cost(&self.expr, root)
+        self.estimate_cost_with(Sizes::Schema(root))
+    }
+
+    pub(crate) fn estimate_cost_with(&self, sizes: Sizes<'_>) -> Estimate {
+        estimate::cost(&self.expr, sizes)
     }
 
     /// Prepares it for evaluation. Fails if a constant part does, such as `int("x")`.

@@ -8,9 +8,10 @@ use std::ops::{Add, Mul};
 
 use cel::common::ast::operators::{ADD, CONDITIONAL, INDEX, LOGICAL_AND, LOGICAL_OR};
 
-use self::path::{ITEMS, KEYS, Path, Paths};
+pub(crate) use self::path::{ITEMS, KEYS, Sizes};
+use self::path::{Path, Paths};
 use crate::ast::{Call, Comprehension, Expr, ExprKind};
-use crate::{Schema, Type, Value};
+use crate::{Type, Value};
 
 pub(crate) const LIST_COST: u64 = 10;
 pub(crate) const MAP_COST: u64 = 30;
@@ -119,8 +120,8 @@ pub(crate) struct CallEstimate {
     pub result_size: Option<Estimate>,
 }
 
-pub(crate) fn cost(expr: &Expr, root: Option<&Schema>) -> Estimate {
-    Estimator { paths: Paths::new(root), locals: Vec::new() }.visit(expr).cost
+pub(crate) fn cost(expr: &Expr, sizes: Sizes<'_>) -> Estimate {
+    Estimator { paths: Paths::new(sizes), locals: Vec::new() }.visit(expr).cost
 }
 
 /// What is known about an expression.

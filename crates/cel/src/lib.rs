@@ -7,6 +7,7 @@
 
 mod ast;
 mod check;
+mod device;
 mod env;
 mod error;
 mod escape;
@@ -26,6 +27,7 @@ mod time;
 mod types;
 mod value;
 
+pub use self::device::{Device, DeviceAttribute, DeviceSelector};
 pub use self::env::{Checked, Env};
 pub(crate) use self::error::Issue;
 pub use self::error::{CompileError, Error};

@@ -17,7 +17,8 @@ pub(crate) const MAX_DEPTH: usize = 250;
 const MAX_INLINE_NESTING: usize = 24;
 const PARSER_STACK_BYTES: usize = 32 << 20;
 
-pub(crate) fn parse(source: &str) -> Result<Expr, CompileError> {
+/// With `bindings`, `cel.bind` is a macro.
+pub(crate) fn parse(source: &str, bindings: bool) -> Result<Expr, CompileError> {
     let size = source.chars().count();
     if size > MAX_SOURCE_CHARACTERS {
         return Err(CompileError::unlocated(&format!(
@@ -25,20 +26,20 @@ pub(crate) fn parse(source: &str) -> Result<Expr, CompileError> {
         )));
     }
     if source.matches(['(', '[', '{', '?']).count() <= MAX_INLINE_NESTING {
-        return parse_here(source);
+        return parse_here(source, bindings);
     }
     std::thread::scope(|scope| {
-        let parser = std::thread::Builder::new().stack_size(PARSER_STACK_BYTES).spawn_scoped(scope, || parse_here(source));
+        let parser = std::thread::Builder::new().stack_size(PARSER_STACK_BYTES).spawn_scoped(scope, || parse_here(source, bindings));
         let parser = parser.map_err(|error| CompileError::unlocated(&format!("failed to start the parser's thread: {error}")))?;
         parser.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
 
-fn parse_here(source: &str) -> Result<Expr, CompileError> {
+fn parse_here(source: &str, bindings: bool) -> Result<Expr, CompileError> {
     // The default environment has no macros. Ours are expanded below, so that their shape gives cel-go's costs.
     let parser = cel::Env::default().parser().enable_optional_syntax(true).max_recursion_depth(MAX_DEPTH as u16);
     let (tree, positions) = parser.parse_with_source_info(source).map_err(|errors| syntax_error(source, &errors))?;
-    let mut converter = Converter { source, positions, macros: Macros::default(), issues: Vec::new(), too_deep: false };
+    let mut converter = Converter { source, positions, macros: Macros::new(bindings), issues: Vec::new(), too_deep: false };
     let expr = converter.convert(tree, 1);
     if converter.too_deep || expr.descendants().any(|(depth, _)| depth > MAX_DEPTH) {
         return Err(too_deep());

@@ -7,8 +7,17 @@ use super::Estimate;
 use crate::Schema;
 
 /// The segment for the items of a list or the values of a map.
-pub(super) const ITEMS: &str = "@items";
-pub(super) const KEYS: &str = "@keys";
+pub(crate) const ITEMS: &str = "@items";
+pub(crate) const KEYS: &str = "@keys";
+
+/// Where the sizes of the variables' data come from.
+#[derive(Clone, Copy)]
+pub(crate) enum Sizes<'e> {
+    /// Every variable has this schema.
+    Schema(Option<&'e Schema>),
+    /// Gives the largest size at a path, which starts with the name of a variable.
+    Fixed(fn(&[&str]) -> Option<u64>),
+}
 
 #[derive(Clone, Copy)]
 pub(super) struct Path {
@@ -17,13 +26,13 @@ pub(super) struct Path {
 }
 
 pub(super) struct Paths<'e> {
-    root: Option<&'e Schema>,
+    sizes: Sizes<'e>,
     buffers: Vec<Vec<&'e str>>,
 }
 
 impl<'e> Paths<'e> {
-    pub fn new(root: Option<&'e Schema>) -> Self {
-        Paths { root, buffers: Vec::new() }
+    pub fn new(sizes: Sizes<'e>) -> Self {
+        Paths { sizes, buffers: Vec::new() }
     }
 
     pub fn extend(&mut self, path: Option<Path>, segment: &'e str) -> Path {
@@ -44,10 +53,14 @@ impl<'e> Paths<'e> {
         Path { buffer, length: length + 1 }
     }
 
-    /// The size of the data at `path`, or at `last` below it. The first segment stands for the root, whatever it is.
+    /// The size of the data at `path`, or at `last` below it. The first segment stands for a schema's root, whatever it is.
     pub fn size(&self, path: Path, last: Option<&str>) -> Option<Estimate> {
-        let mut segments = self.buffers[path.buffer][1..path.length].iter().copied().chain(last);
-        let mut schema = self.root?;
+        let segments = self.buffers[path.buffer][..path.length].iter().copied().chain(last);
+        let mut schema = match self.sizes {
+            Sizes::Schema(root) => root?,
+            Sizes::Fixed(max_size) => return max_size(&segments.collect::<Vec<_>>()).map(|max| Estimate::new(0, max)),
+        };
+        let mut segments = segments.skip(1);
         while let Some(segment) = segments.next() {
             schema = match segment {
                 ITEMS => schema.items().or(schema.additional_properties())?,

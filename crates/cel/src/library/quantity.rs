@@ -10,7 +10,7 @@ use tricorn_meta::quantity::ParseQuantityError;
 use super::{comparisons, cost};
 use crate::{Error, Opaque, Overload, Run, Type, Value};
 
-const TYPE: &str = "kubernetes.Quantity";
+pub(crate) const TYPE: &str = "kubernetes.Quantity";
 /// The number of significant digits. It covers every 64-bit integer with nano precision.
 const PRECISION: u32 = 37;
 const NANO: i64 = -9;
@@ -20,7 +20,7 @@ pub(super) fn overloads() -> Vec<Overload> {
     let parser = |name, result, run: Run| cost::parses_argument(Overload::global(name, [Type::String], result, run));
     let getter = |name, result, run: Run| Overload::member(name, [ty()], result, run);
     let mut overloads = vec![
-        parser("quantity", ty(), |args| Ok(Value::opaque(Quantity::parse(args[0].as_str()?).map_err(Error::new)?))),
+        parser("quantity", ty(), |args| value(args[0].as_str()?).map_err(Error::new)),
         parser("isQuantity", Type::Bool, |args| Ok(Quantity::parse(args[0].as_str()?).is_ok().into())),
         Overload::global("sign", [ty()], Type::Int, |args| Ok(Value::Int(operand(&args[0])?.digits.cmp(&0) as i64))),
         getter("asApproximateFloat", Type::Double, |args| Ok(operand(&args[0])?.to_float().into())),
@@ -36,6 +36,10 @@ pub(super) fn overloads() -> Vec<Overload> {
     }
     overloads.extend(comparisons::<Quantity>(&ty()));
     overloads
+}
+
+pub(crate) fn value<'a>(text: &str) -> Result<Value<'a>, String> {
+    Quantity::parse(text).map(Value::opaque)
 }
 
 fn operand(value: &Value<'_>) -> Result<Quantity, Error> {

@@ -38,6 +38,10 @@ pub(super) fn overloads() -> Vec<Overload> {
     overloads
 }
 
+pub(crate) fn value<'a>(text: &str) -> Result<Value<'a>, String> {
+    parse(text).map(Value::opaque)
+}
+
 fn from_arguments(args: &[Value<'_>]) -> Result<Version, Error> {
     let (text, normalizes) = (args[0].as_str()?, args.get(1).map_or(Ok(false), Value::as_bool)?);
     if normalizes { normalize(text).and_then(|text| parse(&text)) } else { parse(text) }.map_err(Error::new)

@@ -1,4 +1,4 @@
-//! Macros: `has`, the comprehensions with one and two variables, `optMap` and `sortBy`.
+//! Macros: `has`, the comprehensions with one and two variables, `optMap`, `sortBy` and `cel.bind`.
 //!
 //! Type errors and costs follow from the shape of an expansion, so each has the shape that cel-go gives it.
 
@@ -12,8 +12,8 @@ const MAX_COPIED_NODES: usize = 20_000;
 const MAX_COPIED_BYTES: usize = 4 << 20;
 const SORT_INPUT: &str = "@__sortBy_input__";
 
-#[derive(Default)]
 pub(super) struct Macros {
+    bindings: bool,
     copied_nodes: usize,
     copied_bytes: usize,
 }
@@ -30,6 +30,10 @@ enum Fold {
 }
 
 impl Macros {
+    pub fn new(bindings: bool) -> Self {
+        Macros { bindings, copied_nodes: 0, copied_bytes: 0 }
+    }
+
     /// The expansion of `call`, or the call itself if it is no macro.
     pub fn expand(&mut self, call: Call, offset: usize) -> Result<Expr, Issue> {
         let build = Builder(offset);
@@ -37,6 +41,7 @@ impl Macros {
             (false, "has", 1) => return build.presence_test(call.args),
             (true, "optMap" | "optFlatMap", 2) => return self.optional_map(call, build),
             (true, "sortBy", 2) => return build.sort_by(call.args),
+            (true, "bind", 3) if self.bindings && call.args[0].is_ident("cel") => return build.binding(call.args),
             (true, "all", count @ (2 | 3)) => (Fold::All, count - 1),
             (true, "exists", count @ (2 | 3)) => (Fold::Exists, count - 1),
             (true, "exists_one" | "existsOne", count @ (2 | 3)) => (Fold::ExistsOne, count - 1),
@@ -114,6 +119,14 @@ impl Builder {
         let (range, condition, step) = (self.list(None), self.literal(false), self.ident(name));
         let fold = Comprehension { range, variables: Vec::new(), accumulator: name.to_owned(), init, condition, step, result };
         self.expr(ExprKind::Comprehension(Box::new(fold)))
+    }
+
+    fn binding(self, mut args: Vec<Expr>) -> Result<Expr, Issue> {
+        let (result, init, variable) = (args.remove(3), args.remove(2), args.remove(1));
+        match &variable.kind {
+            ExprKind::Ident(name) => Ok(self.bind(name, init, result)),
+            _ => Err(Issue::new(variable.offset, "cel.bind() variable names must be simple identifiers")),
+        }
     }
 
     fn presence_test(self, mut args: Vec<Expr>) -> Result<Expr, Issue> {

@@ -30,6 +30,8 @@ struct Computed<'a> {
     entries: Vec<(Value<'a>, Value<'a>)>,
     index: Index,
     depth: usize,
+    /// What indexing by a missing key gives.
+    fallback: Option<Value<'a>>,
 }
 
 impl Computed<'_> {
@@ -57,6 +59,15 @@ fn value_schema<'a>(schema: &'a Schema, key: &str) -> Option<&'a Arc<Schema>> {
 impl<'a> Map<'a> {
     pub(super) fn from_json(object: &'a JsonObject, schema: Option<&'a Schema>) -> Self {
         Map(Entries::Json(object, schema))
+    }
+
+    /// An empty map where indexing by a missing key gives `fallback`. For `in` and for comprehensions the key is still missing.
+    pub(crate) fn with_fallback(fallback: Value<'a>) -> Self {
+        Map(Entries::Computed(Arc::new(Computed { fallback: Some(fallback), ..Computed::default() })))
+    }
+
+    pub(crate) fn fallback(&self) -> Option<Value<'a>> {
+        if let Entries::Computed(computed) = &self.0 { computed.fallback.clone() } else { None }
     }
 
     /// The number of entries.

@@ -78,7 +78,7 @@ impl<'a> Evaluator<'a, '_> {
 
     fn lookup(&self, container: &Value<'a>, key: &Value<'_>, may_be_absent: bool) -> Lookup<'a> {
         let found = match (container, key) {
-            (Value::Map(map), _) => map.get(key)?,
+            (Value::Map(map), _) => map.get(key)?.or_else(|| map.fallback()),
             (Value::List(list), _) => {
                 usize::try_from(list_index(key)?).ok().filter(|index| *index < list.len()).map(|index| list.get(index)).transpose()?
             }
