@@ -9,5 +9,6 @@ mod guestbook;
 mod pods;
 mod registries;
 mod scheduling;
+mod upstream_components;
 mod volumes;
 mod web;

@@ -9,11 +9,15 @@ use crate::command::run_within;
 const INSTALL_TIMEOUT: Duration = Duration::from_mins(45);
 
 /// The path of a program that `deploy/upstream` installs. If installation is not possible here, prints why and returns `None`.
+/// The variable `KUBERNETES_BIN` names a folder to take Kubernetes' own programs from instead.
 ///
 /// # Panics
 /// If the installation fails.
 pub async fn upstream(program: &str) -> Option<PathBuf> {
-    install("upstream", &[], program).await
+    match std::env::var_os("KUBERNETES_BIN").filter(|dir| !dir.is_empty() && program.starts_with("kube")) {
+        Some(dir) => Some(Path::new(&dir).join(program)),
+        None => install("upstream", &[], program).await,
+    }
 }
 
 /// The path of Traefik, as [`upstream`] gives that of other programs.

@@ -13,6 +13,7 @@ use serde::Serialize;
 use tokio::process::Command;
 
 use self::kubelet::Kubelet;
+pub use self::kubelet::{SYSCTL_GUARD, test_host_config};
 use self::pods::Pods;
 use crate::ProgressFn;
 use crate::measure::percentile;

@@ -16,6 +16,7 @@ use serde::Serialize;
 use serde_json::{from_value, json};
 use tokio::time::Instant;
 
+pub use self::endpoints::KUBE_PROXY_FLAGS;
 pub use self::host::Host;
 use crate::measure::percentile;
 use crate::process::{reaped_children_cpu, usage, wait_until_idle};

@@ -1,11 +1,15 @@
 //! Runs the controllers and the scheduler only on the server that is the Raft leader.
 
+mod lease;
+
 use std::future::Future;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
+
+pub use lease::ComponentLease;
 
 /// How long cancelled work may take to stop before it is dropped.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);

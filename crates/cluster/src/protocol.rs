@@ -131,6 +131,10 @@ pub enum Addon {
     LoadBalancer,
     /// The built-in metrics.k8s.io, which `kubectl top` and autoscalers use
     Metrics,
+    /// The scheduler, for kube-scheduler
+    Scheduler,
+    /// The controllers, for kube-controller-manager. Those that are Tricorn's own or use the cluster's private keys keep running
+    Controllers,
     /// A component that only a newer server knows
     #[serde(other)]
     #[value(skip)]

@@ -18,14 +18,15 @@ use nix::fcntl::Flock;
 use crate::error::{Error, Result};
 use crate::hosts::clean::clean;
 use crate::hosts::control;
-use crate::hosts::host;
+use crate::hosts::host::{self, Host};
 use crate::hosts::{Hosts, HostsConfig};
 use crate::network::Network;
 use crate::network::client::{self, CLIENT};
 use crate::network::dialer::Dialer;
 use crate::network::layout::Layout;
 use crate::progress::Progress;
-use crate::state::{ClusterState, HostRecord, Mode, StateFile};
+use crate::state::{ClusterState, HostRecord, Mode, Role, StateFile};
+use crate::system::cgroup;
 pub use access::ApiAccess;
 pub use forwarder::Forwarder;
 pub use images::{build_images, build_program_image, busybox_path};
@@ -139,6 +140,17 @@ impl Condition {
     }
 }
 
+/// The host of [`Cluster::power_on_client`].
+#[derive(Debug)]
+pub struct BareHost {
+    /// The running host.
+    pub host: Host,
+    /// Its address.
+    pub address: IpAddr,
+    /// A parent cgroup for its pods, which is removed with the cluster.
+    pub cgroup_root: String,
+}
+
 /// A cluster that this process supervises. Dropping it kills the hosts; [`Cluster::down`] stops them gracefully.
 #[derive(Debug)]
 pub struct Cluster {
@@ -148,8 +160,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster and waits until every server and worker is ready; without the built-in `network`, until the workers have
-    /// registered. On failure only its data and logs remain.
+    /// Starts a cluster and waits until every server and worker is ready; without the built-in `network` or `controllers`, until the
+    /// workers have registered. On failure only its data and logs remain.
     pub fn start(config: ClusterConfig, progress: &dyn Progress) -> BoxFuture<'_, Result<Self>> {
         Box::pin(Self::start_inner(config, progress))
     }
@@ -231,8 +243,8 @@ impl Cluster {
             progress.step(&format!("Starting worker {} ({})", worker.name, worker.address));
             control::start(self.file(), &worker.name).await?;
         }
-        // Without the built-in network, a node is NotReady until the user installs a CNI plugin.
-        let has_network = !self.config.disabled.iter().any(|component| component == "network");
+        // A node is NotReady until the user installs a CNI plugin, or starts the controller manager that gives it a pod CIDR.
+        let has_network = !self.config.disabled.iter().any(|component| ["network", "controllers"].contains(&component.as_str()));
         let condition = if has_network { Condition::NodeReady } else { Condition::NodeRegistered };
         for node in state.nodes() {
             progress.step(&format!("Waiting for {}", condition.describe(&node.name)));
@@ -291,6 +303,15 @@ impl Cluster {
         let path = state.servers().map(|s| launch::server_kubeconfig(self.dir(), &s.name)).find(|p| p.is_file());
         let path = path.unwrap_or_else(|| launch::server_kubeconfig(self.dir(), "s1"));
         ApiAccess::new(&path, self.dialer().clone())
+    }
+
+    /// Powers on a host that runs nothing, at the address of [`CLIENT`], for a node that is not Tricorn's.
+    pub async fn power_on_client(&self) -> Result<BareHost> {
+        let network = self.network();
+        let address = network.addresses(0, client::NUMBER).0;
+        let record = HostRecord::new(CLIENT, Role::Worker, address, network.netns(CLIENT), Vec::new(), Vec::new());
+        let host = Host::power_on(&record, &self.dir().join(CLIENT)).await?;
+        Ok(BareHost { host, address, cgroup_root: cgroup::host_root(&self.file().id(), CLIENT) })
     }
 
     /// Waits until a server's `/readyz` succeeds. Fails at once if its process has exited.

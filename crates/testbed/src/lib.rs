@@ -15,8 +15,8 @@ mod state;
 mod system;
 
 pub use cluster::{
-    ApiAccess, Cluster, ClusterConfig, Forwarder, HostStatus, Status, build_images, build_program_image, busybox_path, is_root, preflight,
-    status,
+    ApiAccess, BareHost, Cluster, ClusterConfig, Forwarder, HostStatus, Status, build_images, build_program_image, busybox_path, is_root,
+    preflight, status,
 };
 pub use error::{Error, Result};
 pub use hosts::clean::clean;

@@ -108,7 +108,7 @@ async fn the_manifest_for_users_without_helm_matches_the_chart() {
 }
 
 /// A client of the front end that remembers which messages were acknowledged.
-struct Guestbook<'a> {
+pub(super) struct Guestbook<'a> {
     cluster: &'a TestCluster,
     url: String,
     acknowledged: RefCell<Vec<String>>,
@@ -116,7 +116,7 @@ struct Guestbook<'a> {
 
 impl<'a> Guestbook<'a> {
     /// Connects to the node port of `worker`.
-    fn through(cluster: &'a TestCluster, worker: &str) -> Self {
+    pub(super) fn through(cluster: &'a TestCluster, worker: &str) -> Self {
         let address = cluster.file().read().unwrap().host(worker).unwrap().address;
         Self { cluster, url: format!("http://{address}:30081"), acknowledged: RefCell::default() }
     }
@@ -131,7 +131,7 @@ impl<'a> Guestbook<'a> {
         until(&format!("the front end answers GET {path}"), DEADLINE, async || self.curl(path, &[]).await).await
     }
 
-    async fn messages(&self) -> Vec<String> {
+    pub(super) async fn messages(&self) -> Vec<String> {
         serde_json::from_str(&self.get("/messages").await).unwrap()
     }
 
@@ -141,7 +141,7 @@ impl<'a> Guestbook<'a> {
         Ok(())
     }
 
-    async fn write(&self, message: &str) {
+    pub(super) async fn write(&self, message: &str) {
         until("the front end stores a message", DEADLINE, async || self.try_write(message).await).await;
     }
 
@@ -177,10 +177,15 @@ fn examples() -> PathBuf {
     TestCluster::repository().join("deploy/examples")
 }
 
+/// The folder with the archives of both images.
+pub(super) async fn build_images() -> PathBuf {
+    run_within::<&str>(BUILD_DEADLINE, examples().join("images/build"), &[], &[]).await.ok().trim().into()
+}
+
 /// Pushes both images, and gives the namespace a pull secret for them.
 async fn publish_images(cluster: &TestCluster, registry: &Registry) {
-    let built = run_within::<&str>(BUILD_DEADLINE, examples().join("images/build"), &[], &[]).await.ok();
-    let push = async |name: &str| registry.push(&Path::new(built.trim()).join(format!("{name}.tar")), &format!("{name}:1")).await;
+    let built = build_images().await;
+    let push = async |name: &str| registry.push(&built.join(format!("{name}.tar")), &format!("{name}:1")).await;
     tokio::join!(push("postgres"), push("guestbook"));
     cluster.kubectl(&format!("create namespace {NAMESPACE}")).await.ok();
     let login =
@@ -204,7 +209,7 @@ async fn run_helm(cluster: &TestCluster, helm: &Path, verb: &str, flags: &[&str]
 }
 
 /// What `make example` runs. An empty path for `helm` stands for a machine without it.
-async fn run_example(cluster: &TestCluster, helm: &Path) {
+pub(super) async fn run_example(cluster: &TestCluster, helm: &Path) {
     run_within(
         BUILD_DEADLINE,
         TestCluster::repository().join("deploy/example"),

@@ -10,7 +10,7 @@ use kube::Api;
 use kube::config::Kubeconfig;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::net::UnixStream;
 use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
@@ -19,8 +19,9 @@ use tokio_util::task::AbortOnDropHandle;
 use super::Cluster;
 use super::pods::poll;
 
-/// The kubelet sets sysctls of the whole machine. On the worker, it gets copies of their files instead.
-const SCRIPT: &str = r#"
+/// A shell script that runs its arguments, a kubelet, on a testbed host. The kubelet sets sysctls of the whole machine, so it gets copies
+/// of their files instead.
+pub const SYSCTL_GUARD: &str = r#"
 for name in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys kernel/keys/root_maxbytes; do
   copy=$(mktemp -p /run)
   cat "/proc/sys/$name" > "$copy"
@@ -40,7 +41,7 @@ impl Kubelet {
     pub async fn start(program: &Path, cluster: &Cluster, mut on_worker: Command, client: &kube::Client, dir: &Path) -> Result<Self> {
         write_configuration(cluster, dir).with_context(|| format!("write the kubelet's configuration in {}", dir.display()))?;
         let log = dir.join("log");
-        on_worker.args(["sh", "-ec", SCRIPT, "sh"]).arg(std::path::absolute(program)?);
+        on_worker.args(["sh", "-ec", SYSCTL_GUARD, "sh"]).arg(std::path::absolute(program)?);
         for (flag, file) in [("--config", "config.json"), ("--kubeconfig", "kubeconfig"), ("--root-dir", "root"), ("--cert-dir", "pki")] {
             on_worker.arg(flag).arg(dir.join(file));
         }
@@ -91,15 +92,21 @@ fn write_configuration(cluster: &Cluster, dir: &Path) -> Result<()> {
         entry.server = Some(cluster.server.clone());
     }
     tricorn_pki::files::write_private(&dir.join("kubeconfig"), &serde_json::to_string(&kubeconfig)?)?;
-    let config = json!({
+    let mut config = test_host_config(&cluster.runtime_socket, &cluster.cgroup_root);
+    // The paused agent still has 10250.
+    config["port"] = 10251.into();
+    Ok(std::fs::write(dir.join("config.json"), config.to_string())?)
+}
+
+/// The KubeletConfiguration that a kubelet needs on a testbed host, which shares the machine with others.
+pub fn test_host_config(runtime_socket: &Path, cgroup_root: &str) -> Value {
+    json!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
-        "containerRuntimeEndpoint": format!("unix://{}", cluster.runtime_socket.display()),
-        "cgroupRoot": cluster.cgroup_root,
-        // The paused agent still has 10250.
-        "port": 10251,
+        "containerRuntimeEndpoint": format!("unix://{}", runtime_socket.display()),
+        "cgroupRoot": cgroup_root,
+        "volumePluginDir": "/run/volume-plugins",
         "failSwapOn": false, "failCgroupV1": false,
         // On a nearly full disk it would evict the pods, and remove their image.
         "evictionHard": {"memory.available": "100Mi"}, "imageGCHighThresholdPercent": 100,
-    });
-    Ok(std::fs::write(dir.join("config.json"), config.to_string())?)
+    })
 }

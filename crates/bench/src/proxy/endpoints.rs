@@ -24,7 +24,7 @@ use crate::process::Stopped;
 use crate::services;
 
 /// kube-proxy syncs without delay, and leaves alone what is shared by the whole machine: the size of the conntrack table.
-const KUBE_PROXY_FLAGS: [&str; 4] =
+pub const KUBE_PROXY_FLAGS: [&str; 4] =
     ["--proxy-mode=iptables", "--iptables-min-sync-period=0s", "--conntrack-max-per-core=0", "--oom-score-adj=0"];
 
 /// A running kube-proxy, which is killed with its iptables-restore when this is dropped.

@@ -92,12 +92,12 @@ pub(crate) enum ControllerError {
     Config(String),
 }
 
-type Run = Box<dyn Fn(Context) -> BoxFuture<'static, Result<(), ControllerError>> + Send + Sync>;
+pub(crate) type Run = Box<dyn Fn(Context) -> BoxFuture<'static, Result<(), ControllerError>> + Send + Sync>;
 
 /// The registered controllers.
 #[derive(Default)]
 pub(crate) struct Manager {
-    pub(super) controllers: Vec<(&'static str, Run)>,
+    pub(crate) controllers: Vec<(&'static str, Run)>,
     pub(super) activity: Activity,
 }
 

@@ -91,6 +91,11 @@ impl Host {
         self.main.as_ref().map(|(_, id)| *id)
     }
 
+    /// A command that runs `argv` on the host. `None` if the host has no namespaces.
+    pub fn command(&self, argv: &[String]) -> Option<Command> {
+        self.init().map(|init| enter(init, argv))
+    }
+
     /// Starts the main process, its output appended to `log`.
     pub async fn start_main(&mut self, argv: &[String], env: &[(String, String)], log: &Path) -> Result<ProcessId> {
         let what = || format!("start {} on {}", argv.get(1).map_or("nothing", String::as_str), self.name);

@@ -3,24 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
-use kube::api::{Api, PostParams};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tricorn_apiserver::ApiServer;
-use tricorn_client::leader::{self, Leadership};
+use tricorn_client::leader::{self, ComponentLease, Leadership};
 use tricorn_client::{Clock, Informers, Recorder};
+use tricorn_cluster::protocol::Addon;
 use tricorn_meta::UserInfo;
 use tricorn_store::Store;
 
-use super::metrics::leader::{Leading, REQUESTS};
+use super::metrics::leader::{Active, Leading, REQUESTS};
 
-/// The renewal interval and duration of the Leases that name the leader. They are informational: Raft alone decides who leads.
-const LEASE_RENEWAL: Duration = Duration::from_secs(10);
-const LEASE_SECONDS: i32 = 30;
-/// Delay before a Lease that could not be written is tried again.
-const LEASE_RETRY: Duration = Duration::from_secs(1);
 /// How long the controllers wait for the API server to be ready, and how often they ask. They then start anyway, since a server
 /// that is not ready, for example because its KMS is down, still serves most requests.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,6 +29,8 @@ pub struct LeaderComponents {
     pub api: ApiServer,
     /// Settings of the controllers.
     pub controllers: Arc<tricorn_controllers::Config>,
+    /// The components that are switched off.
+    pub disabled: Vec<Addon>,
 }
 
 /// Runs the controllers and the scheduler whenever this server is the leader, until `stop` is cancelled.
@@ -71,74 +67,83 @@ impl LeaderComponents {
         if token.run_until_cancelled(tokio::time::timeout(READY_TIMEOUT, ready)).await.is_none() {
             return;
         }
+        let (sender, mut changes) = watch::channel(None);
+        // Cancelled even during a request, which without a quorum would delay the next term until it times out.
+        let leases = token.run_until_cancelled(self.keep_leases(term, &sender));
+        let components = async {
+            // Nothing runs before both Leases have been read.
+            token.run_until_cancelled(changes.changed()).await;
+            while !token.is_cancelled() {
+                let (active, stop) = (changes.borrow_and_update().unwrap_or_default(), token.child_token());
+                // A change is rare, and restarting everything also frees the caches that are no longer needed.
+                let changed = async {
+                    stop.run_until_cancelled(changes.changed()).await;
+                    stop.cancel();
+                };
+                tokio::join!(self.run_active(active, term, &stop), changed);
+            }
+        };
+        tokio::join!(leases, components);
+    }
+
+    /// Keeps the Leases, each as the user that holds it upstream, and publishes which components may run.
+    async fn keep_leases(&self, term: u64, active: &watch::Sender<Option<Active>>) {
+        let lease =
+            |name, user, addon| ComponentLease::new(connect(&self.api, user, term), name, &self.name, !self.disabled.contains(&addon));
+        let mut controllers = lease("kube-controller-manager", tricorn_controllers::manager_user(), Addon::Controllers);
+        let mut scheduler = lease("kube-scheduler", scheduler_user(), Addon::Scheduler);
+        loop {
+            let delays = tokio::join!(controllers.sync(), scheduler.sync());
+            let now = Some(Active { controllers: controllers.may_run(), scheduler: scheduler.may_run() });
+            active.send_if_modified(|before| std::mem::replace(before, now) != now);
+            tokio::time::sleep(delays.0.min(delays.1)).await;
+        }
+    }
+
+    /// Runs the `active` components, and the controllers that upstream does not replace, until `stop` is cancelled.
+    async fn run_active(&self, active: Active, term: u64, stop: &CancellationToken) {
         let api = self.api.clone();
-        let connect = move |user| REQUESTS.client(api.local_service(user, Some(term)), "default");
-        let manager = connect(tricorn_controllers::manager_user());
-        let scheduler = connect(UserInfo::new("system:kube-scheduler", ["system:authenticated"]));
-        let informers = Informers::new(manager.clone(), token.clone());
-        let (recorder, recording) = Recorder::new(manager.clone(), "controllermanager", "", token.clone());
-        let (scheduler_recorder, scheduler_recording) = Recorder::new(scheduler.clone(), "default-scheduler", "", token.clone());
-        let leases = [("kube-controller-manager", manager), ("kube-scheduler", scheduler.clone())];
+        let connect = move |user| connect(&api, user, term);
+        let (manager, scheduler) = (connect(tricorn_controllers::manager_user()), connect(scheduler_user()));
+        let informers = Informers::new(manager.clone(), stop.clone());
+        let (recorder, recording) = Recorder::new(manager, "controllermanager", "", stop.clone());
+        let (scheduler_recorder, scheduler_recording) = Recorder::new(scheduler.clone(), "default-scheduler", "", stop.clone());
         let controllers = tricorn_controllers::Environment {
             connect: Arc::new(connect),
             informers: informers.clone(),
             config: self.controllers.clone(),
             recorder,
             clock: Clock::default(),
-            shutdown: token.clone(),
+            shutdown: stop.clone(),
         };
+        let run_controllers = if active.controllers { tricorn_controllers::run } else { tricorn_controllers::run_beside_upstream };
         let scheduling = tricorn_scheduler::Context {
             client: scheduler,
             informers: informers.clone(),
             recorder: scheduler_recorder,
-            shutdown: token.clone(),
+            shutdown: stop.clone(),
+        };
+        let run_scheduler = async {
+            if active.scheduler {
+                tricorn_scheduler::run(scheduling).await;
+            }
         };
         // Separate tasks: an in-process request runs on its caller's task, and scheduling must not wait for events.
         let recorders = JoinSet::from_iter([recording, scheduler_recording]);
-        // Cancelled even during a request, which without a quorum would delay the next term until it times out.
-        let announce = token.run_until_cancelled(async {
-            let _leading = Leading::new(informers.of());
-            self.publish(leases).await;
-        });
-        tokio::join!(tricorn_controllers::run(controllers), tricorn_scheduler::run(scheduling), recorders.join_all(), announce);
+        let report = async {
+            let _leading = Leading::new(active, informers.of());
+            stop.cancelled().await;
+        };
+        tokio::join!(run_controllers(controllers), run_scheduler, recorders.join_all(), report);
         informers.stopped().await;
     }
+}
 
-    /// Renews the Leases that name the leader, each as the component that holds it upstream.
-    async fn publish(&self, leases: [(&str, kube::Client); 2]) {
-        loop {
-            let mut delay = LEASE_RENEWAL;
-            for (name, client) in &leases {
-                if let Err(error) = self.publish_one(&Api::namespaced(client.clone(), "kube-system"), name).await {
-                    tracing::debug!(lease = name, %error, "failed to renew the leader's Lease");
-                    delay = LEASE_RETRY;
-                }
-            }
-            tokio::time::sleep(delay).await;
-        }
-    }
+/// An in-process client whose writes are fenced with `term`.
+fn connect(api: &ApiServer, user: UserInfo, term: u64) -> kube::Client {
+    REQUESTS.client(api.local_service(user, Some(term)), "default")
+}
 
-    async fn publish_one(&self, leases: &Api<Lease>, name: &str) -> kube::Result<()> {
-        let now = k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime(k8s_openapi::jiff::Timestamp::now());
-        let existing = leases.get_opt(name).await?;
-        let spec = existing.as_ref().and_then(|lease| lease.spec.clone()).unwrap_or_default();
-        let same = spec.holder_identity.as_deref() == Some(&self.name);
-        let transitions = spec.lease_transitions.unwrap_or(0) + i32::from(!same && existing.is_some());
-        let acquired = spec.acquire_time.clone().filter(|_| same).unwrap_or_else(|| now.clone());
-        let mut lease = existing.clone().unwrap_or_default();
-        lease.metadata.name = Some(name.to_owned());
-        lease.spec = Some(LeaseSpec {
-            holder_identity: Some(self.name.clone()),
-            lease_duration_seconds: Some(LEASE_SECONDS),
-            acquire_time: Some(acquired),
-            renew_time: Some(now),
-            lease_transitions: Some(transitions),
-            ..spec
-        });
-        match existing {
-            Some(_) => leases.replace(name, &PostParams::default(), &lease).await?,
-            None => leases.create(&PostParams::default(), &lease).await?,
-        };
-        Ok(())
-    }
+fn scheduler_user() -> UserInfo {
+    UserInfo::new("system:kube-scheduler", ["system:authenticated"])
 }
