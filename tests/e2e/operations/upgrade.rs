@@ -57,6 +57,14 @@ async fn upgrade(cluster: &TestCluster, old: &Path) {
     }
 }
 
+/// The released version had no backup secret, so the upgraded servers must have agreed on one.
+async fn assert_backup_verifies(cluster: &TestCluster) {
+    let (program, file) = (binary().display().to_string(), cluster.scratch("upgraded.backup").display().to_string());
+    let data_dir = |server: &str| cluster.testbed.dir().join(server).display().to_string();
+    cluster.on_args("s1", &[&program, "backup", "save", &file, "--kubeconfig", &format!("{}/kubeconfig", data_dir("s1"))]).await.ok();
+    run(&program, &["backup", "verify", &file, "--backup-secret-file", &format!("{}/backup-secret", data_dir("s3"))], &[]).await.ok();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "builds the released binary"]
 async fn the_released_version_is_upgraded_host_by_host_and_its_keys_are_rotated() {
@@ -78,6 +86,9 @@ async fn the_released_version_is_upgraded_host_by_host_and_its_keys_are_rotated(
     cluster.until_output("exec deployment/web -- echo reached", &["reached"]).await;
     assert_eq!(cluster.kubectl(containers).await.ok(), before);
     assert_eq!(cluster.kubectl("get secret word -o go-template={{.data.word|base64decode}}").await.ok(), "sesame");
+    cluster.kubectl("scale deployment/web --replicas=6").await.ok();
+    cluster.kubectl("rollout status deployment/web --timeout=90s").await.ok();
+    assert_backup_verifies(&cluster).await;
     drop(diagnostics);
     cluster.down().await;
 }
