@@ -10,6 +10,7 @@ mod manager;
 #[cfg(test)]
 mod tests;
 
+pub(crate) mod conditions;
 pub(crate) mod discovery;
 pub(crate) mod expectations;
 pub(crate) mod labels;

@@ -19,6 +19,7 @@ use futures::future::BoxFuture;
 
 pub use config::{Config, Reserved, pod_range_prefixes};
 pub use framework::{Environment, manager_user};
+pub use lifecycle::Rewriter;
 
 /// The controllers that run beside upstream's kube-controller-manager. It lacks the first three. The other two sign with the cluster's
 /// private keys, which so stay in the servers and follow a rotation, and upstream's signer would issue the [`Reserved`] identities.

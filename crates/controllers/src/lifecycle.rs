@@ -1,4 +1,4 @@
-//! Controllers that clean up and account for objects of any kind.
+//! Controllers that clean up, migrate and account for objects of any kind.
 
 mod dynamic;
 mod flow_schemas;
@@ -6,9 +6,11 @@ mod garbage_collector;
 mod namespace;
 mod podgc;
 mod resource_quota;
+mod storage_migration;
 #[cfg(test)]
 mod tests;
 
+pub use self::storage_migration::Rewriter;
 use crate::framework::Manager;
 
 /// Registers this group's controllers.
@@ -18,4 +20,5 @@ pub(crate) fn register(manager: &mut Manager) {
     manager.add("generic-garbage-collector", garbage_collector::run);
     manager.add("resourcequota-controller", resource_quota::run);
     manager.add("flow-schema-controller", flow_schemas::run);
+    manager.add("storage-version-migrator-controller", storage_migration::run);
 }

@@ -50,7 +50,7 @@ fn resource_entry(resource: &Resource) -> Value {
     }
     // Resources that cannot be watched are not stored.
     if resource.has_verb("watch") {
-        entry["storageVersionHash"] = json!(storage_version_hash(resource));
+        entry["storageVersionHash"] = json!(storage_version_hash(&resource.group, &resource.storage_version, &resource.kind));
     }
     entry
 }
@@ -68,11 +68,11 @@ fn subresource_entry(resource: &Resource, sub: &Subresource) -> Value {
 }
 
 /// A hash that changes with the storage version of a resource, computed like upstream's.
-fn storage_version_hash(resource: &Resource) -> String {
+pub fn storage_version_hash(group: &str, storage_version: &str, kind: &str) -> String {
     use base64::Engine;
     // Events of both groups are stored as core Events.
-    let group = if resource.group == "events.k8s.io" { "" } else { &resource.group };
-    let hash = Sha256::digest(format!("{group}/{}/{}", resource.storage_version, resource.kind));
+    let group = if group == "events.k8s.io" { "" } else { group };
+    let hash = Sha256::digest(format!("{group}/{storage_version}/{kind}"));
     base64::engine::general_purpose::STANDARD.encode(&hash[..8])
 }
 

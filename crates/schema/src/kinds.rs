@@ -28,6 +28,7 @@ mod quota;
 mod rbac;
 mod service;
 mod storage;
+mod storage_migration;
 mod strategy;
 mod structural;
 mod trust_bundle;
@@ -172,6 +173,9 @@ fn validate_subresource(
             object.at("status.conditions").items().for_each(|one| one.get("status").check_one_of(&["True", "False", "Unknown"], errors));
         }
         ("", "PersistentVolumeClaim", "status") => volume::claim::validate_status(object, errors),
+        ("storagemigration.k8s.io", _, "status") => {
+            storage_migration::validate_status(&object.get("status"), &old_object.get("status"), errors)
+        }
         ("storage.k8s.io", "VolumeAttachment", "status") => storage::validate_status(&object.get("status"), errors),
         _ => {}
     }
@@ -200,6 +204,7 @@ fn validate_object(group: &str, kind: &str, object: &Field<'_>, errors: &mut Err
         ("", "PersistentVolume") => volume::persistent::validate(object, errors),
         ("", "PersistentVolumeClaim") => volume::claim::validate_spec(&object.get("spec"), errors),
         ("storage.k8s.io", _) => storage::validate(kind, object, errors),
+        ("storagemigration.k8s.io", _) => storage_migration::validate(object, errors),
         ("networking.k8s.io", _) => network::validate(kind, object, errors),
         ("rbac.authorization.k8s.io", _) => rbac::validate(kind, object, errors),
         ("autoscaling", "HorizontalPodAutoscaler") => autoscaling::validate_autoscaler(&object.get("spec"), errors),
@@ -233,6 +238,7 @@ fn validate_transition(group: &str, kind: &str, object: &Field<'_>, old_object: 
         ("", "PersistentVolume") => volume::persistent::validate_update(object, old_object, errors),
         ("", "PersistentVolumeClaim") => volume::claim::validate_update(object, old_object, errors),
         ("storage.k8s.io", _) => storage::validate_update(kind, object, old_object, errors),
+        ("storagemigration.k8s.io", _) => object.get("spec").check_immutable(&old_object.get("spec"), errors),
         ("rbac.authorization.k8s.io", "RoleBinding" | "ClusterRoleBinding") => rbac::validate_update(object, old_object, errors),
         ("networking.k8s.io", _) => network::validate_update(kind, object, old_object, errors),
         ("scheduling.k8s.io" | "node.k8s.io", _) => configuration::validate_update(kind, object, old_object, errors),

@@ -9,7 +9,7 @@ use tricorn_client::{Context as _, Key, PartialObjectMetadata, RequestError};
 use crate::framework::discovery::ServedResource;
 
 /// Objects in one page of a list.
-const PAGE_SIZE: u32 = 500;
+pub(super) const PAGE_SIZE: u32 = 500;
 
 /// One resource in one namespace.
 pub(super) struct DynamicApi<'a> {
@@ -63,14 +63,16 @@ impl<'a> DynamicApi<'a> {
         self.unless_absent("delete", name, self.api.delete(name, params).await).map(drop)
     }
 
-    /// A 404 says that an object is absent only if it names the object. Otherwise the path is not served, for example because a
-    /// CustomResourceDefinition has just dropped this version, and the object may well exist.
     fn unless_absent<T>(&self, operation: &'static str, name: &str, result: kube::Result<T>) -> Result<Option<T>, RequestError> {
         match result {
-            Err(kube::Error::Api(status)) if status.code == 404 && status.details.as_ref().is_some_and(|about| about.name == name) => {
-                Ok(None)
-            }
+            Err(error) if is_absent(&error, name) => Ok(None),
             other => other.map(Some).context(operation, || format!("{} {}", self.resource.resource.kind, Key::new(self.namespace, name))),
         }
     }
+}
+
+/// A 404 says that an object is absent only if it names the object. Otherwise the path is not served, for example because a
+/// CustomResourceDefinition has just dropped this version, and the object may well exist.
+pub(super) fn is_absent(error: &kube::Error, name: &str) -> bool {
+    matches!(error, kube::Error::Api(status) if status.code == 404 && status.details.as_ref().is_some_and(|about| about.name == name))
 }

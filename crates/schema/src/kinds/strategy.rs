@@ -241,7 +241,7 @@ fn metadata_kept_on_status_update(group: &str, kind: &str) -> &'static [&'static
         // Old kubelets corrupted owner references.
         ("", "Pod") => &["ownerReferences"],
         ("apps", "Deployment") => &["labels"],
-        ("apiregistration.k8s.io" | "flowcontrol.apiserver.k8s.io", _)
+        ("apiregistration.k8s.io" | "flowcontrol.apiserver.k8s.io" | "storagemigration.k8s.io", _)
         | ("admissionregistration.k8s.io", "ValidatingAdmissionPolicy")
         | ("networking.k8s.io", "ServiceCIDR")
         | ("resource.k8s.io", "ResourceClaim")

@@ -2,19 +2,15 @@
 
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
-use futures::{StreamExt, stream};
 use indicatif::ProgressBar;
-use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use kube::api::{Api, ApiResource, ListParams};
 use kube::{Client, Discovery, ResourceExt};
 use serde::Serialize;
-use serde_json::json;
+use tricorn_controllers::Rewriter;
 use tricorn_meta::gvk::qualify;
-use tricorn_meta::json::{flag, list};
 
 use crate::admin::KubeconfigArgs;
-
-const PAGE_SIZE: u32 = 500;
-const CONCURRENT_WRITES: usize = 16;
 
 /// Manage how objects are stored
 #[derive(clap::Args)]
@@ -72,7 +68,7 @@ impl Args {
             println!("{}", serde_json::to_string(&all)?);
         }
         if resources.is_empty() {
-            let defined = definitions(&client).list_metadata(&ListParams::default()).await?;
+            let defined = Api::<CustomResourceDefinition>::all(client.clone()).list_metadata(&ListParams::default()).await?;
             if let Some(missed) = defined.iter().map(ResourceExt::name_any).find(|name| all.iter().all(|done| done.resource != *name)) {
                 bail!("{missed} has no served version, so its objects may still need their old key: serve a version, and run this again");
             }
@@ -108,94 +104,23 @@ async fn select_resources(client: &Client, names: &[String]) -> Result<Vec<ApiRe
     Ok(stored)
 }
 
-fn definitions(client: &Client) -> Api<DynamicObject> {
-    Api::all_with(client.clone(), &ApiResource::from_gvk(&GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition")))
-}
-
 async fn migrate(client: &Client, resource: &ApiResource) -> Result<Migrated> {
-    let definitions = definitions(client);
     let mut done = Migrated { resource: name(resource), ..Migrated::default() };
-    let definition = definitions.get_opt(&done.resource).await?;
-    let (progress, mut page) = (ProgressBar::new_spinner(), ListParams::default().limit(PAGE_SIZE));
-    loop {
-        let listed = match Api::<DynamicObject>::all_with(client.clone(), resource).list_metadata(&page).await {
-            Ok(listed) => listed,
-            Err(error) => {
-                page.continue_token =
-                    Some(continue_after_expiry(&error).filter(|token| page.continue_token.as_ref() != Some(token)).ok_or(error)?);
-                continue;
-            }
-        };
-        let mut touching =
-            stream::iter(&listed.items).map(|object| touch(client, resource, &object.metadata)).buffer_unordered(CONCURRENT_WRITES);
-        while let Some(touched) = touching.next().await {
+    let (mut rewriter, progress) = (Rewriter::start(client, resource).await?, ProgressBar::new_spinner());
+    while !rewriter.is_done() {
+        for result in rewriter.next_page().await? {
             done.objects += 1;
-            done.rewritten += u64::from(matches!(touched, Ok(true)));
-            if let Err(error) = touched {
+            done.rewritten += u64::from(matches!(result, Ok(true)));
+            if let Err(error) = result {
                 done.failed += 1;
-                progress.suspend(|| eprintln!("{}: {error:#}", done.resource));
+                progress.suspend(|| eprintln!("{}: {error}", done.resource));
             }
-            progress.set_message(format!("{}: {} objects", done.resource, done.objects));
         }
-        page.continue_token = listed.metadata.continue_.clone().filter(|token| !token.is_empty());
-        if page.continue_token.is_none() {
-            break;
-        }
+        progress.set_message(format!("{}: {} objects", done.resource, done.objects));
     }
     progress.finish_and_clear();
-    if let Some(definition) = definition.filter(|_| done.failed == 0) {
-        let storage =
-            list(&definition.data, "spec.versions").iter().filter(|version| flag(version, "storage")).map(|version| &version["name"]);
-        // The resourceVersion makes this fail if the definition has changed in the meantime.
-        let patch =
-            json!({"metadata": {"resourceVersion": definition.resource_version()}, "status": {"storedVersions": Vec::from_iter(storage)}});
-        definitions.patch_status(&done.resource, &PatchParams::default(), &Patch::Merge(patch)).await.context("set storedVersions")?;
+    if done.failed == 0 && !rewriter.finish().await? {
+        bail!("its CustomResourceDefinition changed meanwhile, so storedVersions was not set: run this again");
     }
     Ok(done)
-}
-
-/// A long migration can outlast the store's history. The 410 response then has a token that continues at the current revision.
-fn continue_after_expiry(error: &kube::Error) -> Option<String> {
-    let kube::Error::Api(status) = error else { return None };
-    status.metadata.as_ref()?.continue_.clone().filter(|token| status.code == 410 && !token.is_empty())
-}
-
-/// Sends an empty patch, which makes the server rewrite the object if its stored form is outdated. Returns whether it was rewritten.
-async fn touch(client: &Client, resource: &ApiResource, listed: &kube::api::ObjectMeta) -> Result<bool> {
-    let (api, name): (Api<DynamicObject>, _) = match (&listed.namespace, listed.name.as_deref().unwrap_or_default()) {
-        (Some(namespace), name) => (Api::namespaced_with(client.clone(), namespace, resource), name),
-        (None, name) => (Api::all_with(client.clone(), resource), name),
-    };
-    match api.patch_metadata(name, &PatchParams::default(), &Patch::Merge(json!({}))).await {
-        Ok(now) => Ok(now.metadata.resource_version != listed.resource_version),
-        Err(kube::Error::Api(status)) if tricorn_client::is_gone(&status) => Ok(false),
-        Err(error) => Err(error).with_context(|| format!("write {}/{name}", listed.namespace.as_deref().unwrap_or_default())),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use http::{Method, StatusCode, Uri};
-
-    #[tokio::test]
-    async fn paging_continues_after_a_compaction() {
-        let server = async |method: Method, uri: Uri| {
-            let object = |name: &str, version: &str| json!({"metadata": {"name": name, "resourceVersion": version}});
-            let page = |name: &str, token: &str| json!({"metadata": {"continue": token}, "items": [object(name, "1")]});
-            let token = uri.query().and_then(|query| query.split('&').find_map(|pair| pair.strip_prefix("continue=")));
-            let (code, answer) = match (method, uri.path(), token) {
-                (Method::GET, "/api/v1/secrets", None) => (200, page("a", "second")),
-                (Method::GET, "/api/v1/secrets", Some("second")) => (200, page("b", "expired")),
-                (Method::GET, "/api/v1/secrets", Some("expired")) => (410, json!({"code": 410, "metadata": {"continue": "third"}})),
-                (Method::GET, "/api/v1/secrets", Some("third")) => (200, page("c", "")),
-                (Method::PATCH, path, _) => (200, object("", if path.ends_with("/b") { "1" } else { "2" })),
-                _ => (404, json!({"code": 404, "reason": "NotFound"})),
-            };
-            (StatusCode::from_u16(code).unwrap(), axum::Json(answer))
-        };
-        let client = Client::new(axum::Router::new().fallback(server), "default");
-        let done = migrate(&client, &ApiResource::from_gvk(&GroupVersionKind::gvk("", "v1", "Secret"))).await.unwrap();
-        assert_eq!((done.objects, done.rewritten, done.failed), (3, 2, 0));
-    }
 }

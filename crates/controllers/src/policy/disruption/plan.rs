@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use crate::framework::pods;
+use crate::framework::{conditions, pods};
 
 /// How long a pod whose eviction was granted counts as disrupted before it is seen to be deleted.
 const DELETION_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
@@ -97,10 +97,5 @@ fn set_condition(status: &mut PodDisruptionBudgetStatus, reason: &str, message: 
         observed_generation: status.observed_generation,
         last_transition_time: Time(now),
     };
-    let conditions = status.conditions.get_or_insert_default();
-    match conditions.iter_mut().find(|old| old.type_ == new.type_) {
-        Some(old) if old.status == new.status => *old = Condition { last_transition_time: old.last_transition_time.clone(), ..new },
-        Some(old) => *old = new,
-        None => conditions.push(new),
-    }
+    conditions::set(status.conditions.get_or_insert_default(), new);
 }
