@@ -51,8 +51,10 @@ pub(super) fn daemon_template(set: &DaemonSet, hash: &str) -> PodTemplateSpec {
             effect: Some(effect.to_owned()),
             ..Default::default()
         };
-        if !tolerations.contains(&toleration) {
-            tolerations.push(toleration);
+        // The template's own `tolerationSeconds` would have the pod evicted.
+        match tolerations.iter_mut().find(|own| Toleration { toleration_seconds: None, ..(**own).clone() } == toleration) {
+            Some(own) => *own = toleration,
+            None => tolerations.push(toleration),
         }
     }
     let labels = template.metadata.get_or_insert_with(Default::default).labels.get_or_insert_with(BTreeMap::new);

@@ -44,7 +44,7 @@ async fn a_revision_holds_the_bytes_that_go_writes() {
         r#""terminationMessagePolicy":"File"}],"dnsPolicy":"ClusterFirst","restartPolicy":"Always","schedulerName":"default-scheduler","#,
         r#""securityContext":{},"terminationGracePeriodSeconds":30}}}}"#,
     );
-    assert_eq!(revisions[0].data.as_ref().unwrap().0.to_string(), expected);
+    assert_eq!(revisions[0].data.0.to_string(), expected);
 }
 
 #[tokio::test]

@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
 use super::claims;
+use crate::apps::deployment::resolve_int_or_percent;
 use crate::apps::history::REVISION_HASH_LABEL;
 use crate::framework::owners::controller_reference;
 use crate::framework::pods;
@@ -67,6 +69,8 @@ struct Settings {
     on_delete: bool,
     /// Ordinals below this one keep the current revision.
     partition: i32,
+    /// How many pods a rolling update may leave unavailable; at least one.
+    max_unavailable: usize,
     min_ready_seconds: i32,
 }
 
@@ -75,13 +79,15 @@ impl Settings {
         let spec = set.spec.clone();
         let Range { start: first, end } = ordinals(set);
         let strategy = spec.update_strategy.unwrap_or_default();
-        let partition = strategy.rolling_update.and_then(|rolling| rolling.partition).unwrap_or(0);
+        let rolling = strategy.rolling_update.unwrap_or_default();
+        let max_unavailable = resolve_int_or_percent(rolling.max_unavailable.as_ref(), end - first, false, &IntOrString::Int(1));
         Self {
             first,
             end,
             parallel: spec.pod_management_policy.as_deref() == Some("Parallel"),
             on_delete: strategy.type_.as_deref() == Some("OnDelete"),
-            partition: first.saturating_add(partition),
+            partition: first.saturating_add(rolling.partition.unwrap_or(0)),
+            max_unavailable: usize::try_from(max_unavailable).unwrap_or(0).max(1),
             min_ready_seconds: spec.min_ready_seconds.unwrap_or(0),
         }
     }
@@ -91,7 +97,7 @@ impl Settings {
     }
 }
 
-/// Plans one sync. With `OrderedReady` it changes at most one pod, and none while a pod with a lower ordinal is unavailable.
+/// Plans one sync. With `OrderedReady` it creates or scales down at most one pod, and none while a pod with a lower ordinal is unavailable.
 pub(super) fn plan(set: &StatefulSet, owned: &[Arc<Pod>], revisions: &Revisions, now: Timestamp) -> Plan {
     let settings = Settings::of(set);
     let by_ordinal: BTreeMap<i32, &Arc<Pod>> = owned.iter().filter_map(|pod| Some((ordinal(set, pod)?, pod))).collect();
@@ -123,18 +129,13 @@ pub(super) fn plan(set: &StatefulSet, owned: &[Arc<Pod>], revisions: &Revisions,
     if settings.on_delete || !plan.create.is_empty() || !plan.delete.is_empty() {
         return plan;
     }
-    for (index, pod) in by_ordinal.iter().rev().filter(|(index, _)| settings.is_in_range(**index)) {
-        if *index < settings.partition {
-            break;
-        }
-        if revision(pod) != Some(&revisions.update) && !pods::is_deleting(pod) {
-            plan.delete.push((*pod).clone());
-            return plan;
-        }
-        if !healthy(pod) {
-            return plan;
-        }
-    }
+    // With `OrderedReady`, all pods are healthy here. With `Parallel`, replacing an outdated pod that is unavailable anyway costs nothing.
+    let members = || by_ordinal.iter().rev().filter(|(index, _)| settings.is_in_range(**index));
+    let budget = settings.max_unavailable.saturating_sub(members().filter(|(_, pod)| !healthy(pod)).count());
+    let outdated = members().filter(|(index, pod)| **index >= settings.partition && revision(pod) != Some(&revisions.update));
+    let (available, unavailable): (Vec<_>, Vec<_>) =
+        outdated.map(|(_, pod)| Arc::clone(pod)).filter(|pod| !pods::is_deleting(pod)).partition(|pod| healthy(pod));
+    plan.delete.extend(unavailable.into_iter().chain(available.into_iter().take(budget)));
     plan
 }
 
@@ -151,7 +152,7 @@ pub(super) fn status(set: &StatefulSet, owned: &[Arc<Pod>], revisions: &Revision
     let (mut current, updated) = (of(&revisions.current), of(&revisions.update));
     let mut current_revision = revisions.current.clone();
     let desired = settings.end - settings.first;
-    if !settings.on_delete && updated == desired && replicas == desired && ready == desired {
+    if updated == desired && replicas == desired && ready == desired {
         current_revision.clone_from(&revisions.update);
         current = updated;
     }
@@ -282,6 +283,35 @@ mod tests {
         assert!(describe(&set(rolling(0)), &next, "r2").is_empty(), "it waits for the pod that was just replaced");
         assert_eq!(describe(&set(rolling(2)), &[], "r2"), ["+0 old"]);
         assert!(describe(&set(json!({"replicas": 3, "updateStrategy": {"type": "OnDelete"}})), &all, "r2").is_empty());
+    }
+
+    #[test]
+    fn a_rolling_update_keeps_within_max_unavailable() {
+        // From ordinal 0: `o` is old and `n` is new. A capital letter is not ready, and `x` is old and terminating.
+        let pods = |states: &str| {
+            let one = |(index, state): (usize, char)| {
+                let (pod, revision) = (pod(&format!("db-{index}"), "Running"), if state.eq_ignore_ascii_case(&'n') { "r2" } else { "r1" });
+                let pod = if state.is_lowercase() { ready(pod, 1) } else { pod };
+                Arc::new(labelled(if state == 'x' { deleting(pod) } else { pod }, REVISION_HASH_LABEL, revision))
+            };
+            Vec::from_iter(states.chars().enumerate().map(one))
+        };
+        for (policy, most, partition, states, expected) in [
+            ("OrderedReady", json!(2), 0, "ooooo", "-db-4 -db-3"),
+            ("OrderedReady", json!(2), 0, "ooonN", ""),
+            ("OrderedReady", json!("79%"), 0, "ooooo", "-db-4 -db-3 -db-2"),
+            ("OrderedReady", json!("10%"), 0, "ooooo", "-db-4"),
+            ("OrderedReady", json!(3), 3, "ooooo", "-db-4 -db-3"),
+            ("Parallel", json!(2), 0, "ooonN", "-db-2"),
+            ("Parallel", json!(2), 0, "oooxN", ""),
+            ("Parallel", json!(2), 0, "Ooooo", "-db-0 -db-4"),
+            ("Parallel", json!(1), 0, "OOooo", "-db-1 -db-0"),
+            ("Parallel", json!(1), 1, "Ooooo", ""),
+        ] {
+            let strategy = json!({"rollingUpdate": {"maxUnavailable": most, "partition": partition}});
+            let set = set(json!({"replicas": 5, "podManagementPolicy": policy, "updateStrategy": strategy}));
+            assert_eq!(describe(&set, &pods(states), "r2").join(" "), expected, "{policy} {most} {states}");
+        }
     }
 
     #[test]

@@ -221,7 +221,7 @@ fn a_stalled_rollout_exceeds_its_progress_deadline() {
     assert!(plan(&deployment, &sets, &[], at(600)).is_empty());
     let late = status_of(&plan(&deployment, &sets, &[], at(611)));
     let progressing = get(late.conditions.as_deref().unwrap(), PROGRESSING).unwrap();
-    assert_eq!((progressing.status.as_str(), progressing.reason.as_deref()), ("False", Some("ProgressDeadlineExceeded")));
+    assert_eq!((progressing.status.as_deref(), progressing.reason.as_deref()), (Some("False"), Some("ProgressDeadlineExceeded")));
 }
 
 #[test]
