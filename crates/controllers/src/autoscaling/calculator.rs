@@ -108,6 +108,9 @@ impl Workload<'_> {
     /// For a single value that is inversely proportional to the number of ready pods.
     pub(super) fn for_value(&self, value: i64, target: i64) -> Result<Proposal, String> {
         let ratio = value as f64 / target as f64;
+        if self.replicas == 0 {
+            return Ok(Proposal { replicas: round_up(ratio), value, utilization: None });
+        }
         if self.tolerates(ratio) {
             return Ok(Proposal { replicas: self.replicas, value, utilization: None });
         }

@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use parking_lot::Mutex;
 use tracing::info;
-use tricorn_client::{Change, Clock, EventKind, Index, Informer, Key, Next, Objects, Recorder, RequestError};
+use tricorn_client::{Change, Clock, EventKind, Index, Key, Next, Objects, Recorder, RequestError};
 use tricorn_meta::LabelSelector;
 use tricorn_meta::label_selector::Requirement;
 
@@ -27,6 +27,8 @@ pub(super) const PERIOD: Duration = Duration::from_secs(15);
 const ABLE_TO_SCALE: &str = "AbleToScale";
 const SCALING_ACTIVE: &str = "ScalingActive";
 const SCALING_LIMITED: &str = "ScalingLimited";
+/// Tells a target that the autoscaler has scaled to zero from one that a user has paused in that way.
+const SCALED_TO_ZERO: &str = "ScaledToZero";
 
 /// The UIDs of an autoscaler and its target. If either is replaced, the history starts again.
 type Uids = [Option<String>; 2];
@@ -34,7 +36,6 @@ type Uids = [Option<String>; 2];
 type Obstacle = (&'static str, String);
 
 struct Controller {
-    autoscalers: Informer<HorizontalPodAutoscaler>,
     pods_by_label: Index<Pod>,
     histories: Mutex<HashMap<Key, (Uids, History)>>,
     /// The pod selector of each autoscaler's target.
@@ -49,7 +50,6 @@ struct Controller {
 pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "horizontalpodautoscaler").workers(16);
     let this = Controller {
-        autoscalers: builder.reads(),
         pods_by_label: builder.index(pods::by_label),
         histories: Mutex::default(),
         selectors: Mutex::default(),
@@ -58,7 +58,8 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
         recorder: context.recorder.clone(),
         clock: context.clock.clone(),
     };
-    builder.on_change(&this.autoscalers, |change, queue| {
+    let autoscalers = builder.reads::<HorizontalPodAutoscaler>();
+    builder.on_change(&autoscalers, |change, queue| {
         // A write of the status must not cause another evaluation, which could scale again on the same metrics.
         if !matches!(change, Change::Updated { old, new } if old.spec == new.spec) {
             queue.add(Key::of(&**change.latest()));
@@ -69,7 +70,8 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
 
 impl Controller {
     async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
-        let Some(autoscaler) = self.autoscalers.get(&key) else {
+        // Not from the cache: a status that lacks the last write of `ScaledToZero` would leave the target at zero for good.
+        let Some(autoscaler) = self.objects.get::<HorizontalPodAutoscaler>(key.namespace(), &key.name).await? else {
             self.histories.lock().remove(&key);
             self.selectors.lock().remove(&key);
             return Ok(Next::Done);
@@ -80,18 +82,18 @@ impl Controller {
         evaluation.run().await;
         // For the same reason, a failure is not retried before the next period.
         if let Err(error) = self.write_status(&autoscaler, evaluation.status).await {
-            self.recorder.event(&*autoscaler, EventKind::Warning, "FailedUpdateStatus", error.message());
+            self.recorder.event(&autoscaler, EventKind::Warning, "FailedUpdateStatus", error.message());
         }
         Ok(Next::After(PERIOD))
     }
 
-    async fn write_status(&self, cached: &HorizontalPodAutoscaler, status: HorizontalPodAutoscalerStatus) -> Result<(), RequestError> {
-        if cached.status.as_ref() == Some(&status) {
+    async fn write_status(&self, read: &HorizontalPodAutoscaler, status: HorizontalPodAutoscalerStatus) -> Result<(), RequestError> {
+        if read.status.as_ref() == Some(&status) {
             return Ok(());
         }
         // A conflict with a change of the spec would lose `lastScaleTime`.
-        let current = self.objects.get::<HorizontalPodAutoscaler>(cached.metadata.namespace.as_deref(), &cached.name_any()).await?;
-        let Some(current) = current.filter(|current| current.metadata.uid == cached.metadata.uid) else { return Ok(()) };
+        let current = self.objects.get::<HorizontalPodAutoscaler>(read.metadata.namespace.as_deref(), &read.name_any()).await?;
+        let Some(current) = current.filter(|current| current.metadata.uid == read.metadata.uid) else { return Ok(()) };
         self.objects.update_status(&HorizontalPodAutoscaler { status: Some(status), ..current }).await.map(drop)
     }
 
@@ -159,7 +161,12 @@ impl Evaluation<'_> {
     async fn decide(&mut self, target: &Target, history: &mut History) -> Option<(i32, String)> {
         let (autoscaler, current) = (self.autoscaler, api::replicas(&target.scale));
         let (min, max) = (autoscaler.spec.min_replicas.unwrap_or(1), autoscaler.spec.max_replicas);
-        if current == 0 {
+        let mut conditions = self.status.conditions.iter().flatten();
+        let was_scaled_to_zero = conditions.any(|condition| condition.type_ == SCALED_TO_ZERO && condition.status == "True");
+        if current > 0 && was_scaled_to_zero {
+            self.set_scaled_to_zero(false);
+        }
+        if current == 0 && !was_scaled_to_zero {
             self.set_condition(
                 SCALING_ACTIVE,
                 false,
@@ -246,7 +253,16 @@ impl Evaluation<'_> {
     async fn rescale(&mut self, target: &Target, desired: i32, reason: &str) -> bool {
         let Self { controller, key, autoscaler, .. } = *self;
         let event = format!("New size: {desired}; reason: {reason}");
-        if let Err(cause) = controller.api.rescale(target, desired).await {
+        // The condition is written first, so that a change of leader cannot leave the target at zero without it.
+        let mut scaled = Ok(());
+        if desired == 0 {
+            self.set_scaled_to_zero(true);
+            scaled = controller.write_status(autoscaler, self.status.clone()).await.map_err(|error| error.message());
+        }
+        if scaled.is_ok() {
+            scaled = controller.api.rescale(target, desired).await;
+        }
+        if let Err(cause) = scaled {
             let message = format!("the HPA controller was unable to update the target scale: {cause}");
             self.set_condition(ABLE_TO_SCALE, false, "FailedUpdateScale", &message);
             self.warn("FailedRescale", format!("{event}; error: {cause}"));
@@ -255,9 +271,17 @@ impl Evaluation<'_> {
         info!(autoscaler = %key, from = api::replicas(&target.scale), to = desired, reason, "scaled the target of an autoscaler");
         let message = format!("the HPA controller was able to update the target scale to {desired}");
         self.set_condition(ABLE_TO_SCALE, true, "SucceededRescale", &message);
+        self.set_scaled_to_zero(desired == 0);
         controller.recorder.event(autoscaler, EventKind::Normal, "SuccessfulRescale", event);
         (self.status.desired_replicas, self.status.last_scale_time) = (desired, Some(Time(controller.clock.now())));
         true
+    }
+
+    fn set_scaled_to_zero(&mut self, holds: bool) {
+        match holds {
+            true => self.set_condition(SCALED_TO_ZERO, true, "ScaledToZero", "the HPA controller scaled the workload to zero"),
+            false => self.set_condition(SCALED_TO_ZERO, false, "NotScaledToZero", "the HPA controller did not scale the workload to zero"),
+        }
     }
 
     fn warn(&self, reason: &str, message: String) {

@@ -172,3 +172,30 @@ async fn a_custom_resource_follows_the_highest_metric_and_does_not_shrink_while_
     wait_reason(&h, "pool", "FailedGetExternalMetric").await;
     assert_eq!(pools.get("p").await.unwrap().data["spec"]["size"], 3);
 }
+
+#[tokio::test]
+async fn a_target_returns_from_zero_only_if_the_autoscaler_scaled_it_there() {
+    let (mut h, metrics) = start().await;
+    let external = "/apis/external.metrics.k8s.io/v1beta1/namespaces/default/queue?labelSelector=q%3D1";
+    let set_queue = |length: &str| metrics.set(external, json!({"items": [{"value": length}]}));
+    let source = json!({"metric": {"name": "queue", "selector": {"matchLabels": {"q": "1"}}}, "target": {"type": "Value", "value": "10"}});
+    let mut autoscaler = autoscaler("web", json!([{"type": "External", "external": source}]));
+    autoscaler["spec"]["minReplicas"] = json!(0);
+    autoscaler["spec"]["behavior"] = json!({"scaleDown": {"stabilizationWindowSeconds": 0}});
+    set_queue("0");
+    h.create::<HorizontalPodAutoscaler>(autoscaler).await;
+    assert_eq!(wait_reason(&h, "web", "ScaledToZero").await["observedGeneration"], 1);
+    assert_eq!(replicas(&h).await, 0);
+
+    h.restart().await;
+    h.wait_idle().await;
+    set_queue("25");
+    h.advance(PERIOD).await;
+    wait_reason(&h, "web", "NotScaledToZero").await;
+    assert_eq!(replicas(&h).await, 3);
+
+    h.patch::<Deployment>("web", json!({"spec": {"replicas": 0}})).await;
+    h.advance(PERIOD).await;
+    wait_reason(&h, "web", "ScalingDisabled").await;
+    assert_eq!(replicas(&h).await, 0);
+}
