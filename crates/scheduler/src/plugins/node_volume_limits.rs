@@ -1,6 +1,7 @@
-//! Rejects nodes on which a CSI driver would have more volumes than its entry in the node's CSINode allows.
+//! Rejects nodes on which a CSI driver would have more volumes than its entry in the node's CSINode allows, and nodes that lack a driver
+//! whose CSIDriver has `preventPodSchedulingIfMissing`.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use tricorn_client::Key;
@@ -33,8 +34,21 @@ impl Plugin for NodeVolumeLimits {
         if wanted.is_empty() {
             return Ok(None);
         }
-        filter_with(move |node| fits(&wanted, node, storage).ok_or_else(|| Rejection::unschedulable("node(s) exceed max volume count")))
+        let is_required = |driver: &&str| {
+            storage.drivers.get(&Key::new("", *driver)).is_some_and(|driver| driver.spec.prevent_pod_scheduling_if_missing == Some(true))
+        };
+        let required: BTreeSet<&'a str> = wanted.iter().map(|volume| volume.driver).filter(is_required).collect();
+        filter_with(move |node| {
+            if let Some(driver) = required.iter().find(|driver| !is_installed(driver, node, storage)) {
+                return Err(Rejection::unresolvable(format!("{driver} CSI driver is not installed on the node")));
+            }
+            fits(&wanted, node, storage).ok_or_else(|| Rejection::unschedulable("node(s) exceed max volume count"))
+        })
     }
+}
+
+fn is_installed(driver: &str, node: &NodeInfo, storage: &Storage) -> bool {
+    storage.csi_nodes.get(&Key::new("", node.name())).is_some_and(|csi_node| csi_node.spec.drivers.iter().any(|one| one.name == driver))
 }
 
 /// A volume that counts towards its driver's limit.

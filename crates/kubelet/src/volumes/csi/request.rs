@@ -76,7 +76,11 @@ pub(super) async fn build(context: &Context, pod: &Pod, source: &Source, setting
     };
 
     let (group, driver_applies_group) = (FsGroup::of(pod), capabilities.contains(&Capability::VolumeMountGroup));
-    let selinux_option = selinux_option(pod, source).filter(|_| context.features.selinux && settings.se_linux_mount == Some(true));
+    let can_mount_with_label = context.features.selinux && settings.se_linux_mount == Some(true);
+    if can_mount_with_label {
+        check_change_policy(pod, source).map_err(failed(first_step))?;
+    }
+    let selinux_option = selinux_option(pod, source).filter(|_| can_mount_with_label);
     let mount_group = group.filter(|_| driver_applies_group).map(|group| group.gid);
     let capability = source.capability(capabilities, mount_group, selinux_option.as_deref());
     let mut volume_context: HashMap<String, String> = source.attributes.clone().into_iter().collect();
@@ -171,6 +175,15 @@ fn expiration(token: &str) -> Option<Timestamp> {
     Timestamp::from_second(claims["exp"].as_i64()?).ok()
 }
 
+/// Refuses a pod that asks for a mount option on a volume that other pods may share. Nothing here would keep their labels from conflicting.
+fn check_change_policy(pod: &Pod, source: &Source) -> Result<(), String> {
+    let policy = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.se_linux_change_policy.as_deref());
+    if policy == Some("MountOption") && !source.is_inline() && !source.is_block && source.access_modes != ["ReadWriteOncePod"] {
+        return Err("seLinuxChangePolicy MountOption is supported only for ReadWriteOncePod volumes; use Recursive".into());
+    }
+    Ok(())
+}
+
 /// The mount option that labels a whole ReadWriteOncePod volume, if all containers have the same SELinux level. Without it the runtime
 /// labels each file.
 fn selinux_option(pod: &Pod, source: &Source) -> Option<String> {
@@ -194,6 +207,19 @@ fn selinux_option(pod: &Pod, source: &Source) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mount_option_is_refused_for_a_volume_that_pods_can_share() {
+        for (policy, mode, is_ok) in
+            [("MountOption", "ReadWriteOnce", false), ("MountOption", "ReadWriteOncePod", true), ("Recursive", "ReadWriteOnce", true)]
+        {
+            let pod =
+                serde_json::from_value(json!({"spec": {"containers": [], "securityContext": {"seLinuxChangePolicy": policy}}})).unwrap();
+            let volume = json!({"metadata": {"name": "pv"}, "spec": {"accessModes": [mode], "csi": {"driver": "d", "volumeHandle": "h"}, "claimRef": {"namespace": "n", "name": "c"}}});
+            let source = Source::persistent(&serde_json::from_value(volume).unwrap(), false).unwrap();
+            assert_eq!(check_change_policy(&pod, &source).is_ok(), is_ok, "{policy} {mode}");
+        }
+    }
 
     #[test]
     fn a_volume_is_mounted_with_a_context_only_if_one_label_fits_all_containers() {

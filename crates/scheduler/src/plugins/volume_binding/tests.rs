@@ -255,3 +255,14 @@ fn a_drivers_volume_limit_counts_shared_volumes_once_and_until_they_are_detached
     driver.wait(1);
     driver.expect(&["c: bind w1"]);
 }
+
+#[test]
+fn a_driver_can_keep_pods_from_nodes_that_lack_it() {
+    let csi_driver = json!({"kind": "CSIDriver", "metadata": {"name": "d"}, "spec": {"preventPodSchedulingIfMissing": true}});
+    let volume = with(volume("v", "w1"), "/spec/csi", json!({"driver": "d", "volumeHandle": "h"}));
+    let mut driver = Driver::new([csi_driver, volume, bound(claim("c"), "v"), user("p", &["c"])]);
+    driver.expect(&["2 d CSI driver is not installed on the node"]);
+    driver.apply(json!({"kind": "CSINode", "metadata": {"name": "w1"}, "spec": {"drivers": [{"name": "d", "nodeID": "w1"}]}}));
+    driver.wait(1);
+    driver.expect(&["p: bind w1"]);
+}
