@@ -6,6 +6,7 @@ mod ephemeral;
 mod expand;
 mod local_path;
 mod protection;
+mod unused;
 
 use crate::framework::Manager;
 
@@ -17,6 +18,7 @@ pub(crate) fn register(manager: &mut Manager) {
     manager.add("expand-controller", expand::run);
     manager.add("ephemeral-volume-controller", ephemeral::run);
     manager.add("pvc-protection-controller", protection::claims);
+    manager.add("pvc-protection-controller", unused::run);
     manager.add("pv-protection-controller", protection::volumes);
     manager.add("volumeattributesclass-protection-controller", protection::attributes_classes);
 }

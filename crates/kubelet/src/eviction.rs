@@ -8,6 +8,7 @@ mod ranking;
 mod signal;
 mod storage_limits;
 mod tracker;
+mod volume_capacity;
 
 use std::sync::Arc;
 
@@ -80,7 +81,8 @@ impl EvictionManager {
 /// Watches the signals and evicts, until cancelled.
 pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
     let monitors = [Condition::Memory, Condition::Disk, Condition::Pid].map(|condition| monitor::run(context.clone(), condition));
-    stop.run_until_cancelled(futures::future::join(futures::future::join_all(monitors), storage_limits::enforce(context))).await;
+    let (limits, capacities) = (storage_limits::enforce(context.clone()), volume_capacity::enforce(context));
+    stop.run_until_cancelled(futures::future::join3(futures::future::join_all(monitors), limits, capacities)).await;
 }
 
 /// Every reason for an eviction, as metrics name it.

@@ -40,6 +40,7 @@ use tricorn_client::EventKind;
 use crate::context::Context;
 use crate::pod::spec;
 
+pub use local_path::{OverCapacity, over_capacity};
 pub use manager::VolumeManager;
 pub use remove::remove_tree;
 pub use usage::{VolumeUsage, directory_usage};

@@ -44,7 +44,7 @@ async fn data_lives_as_long_as_its_claim() {
     let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"}, "spec": claim_spec()});
     cluster.apply(&claim.to_string()).await.ok();
     cluster.apply(&writer()).await.ok();
-    nested_and_ephemeral(&cluster).await;
+    tokio::join!(nested_and_ephemeral(&cluster), outgrown_and_expanded(&cluster));
 
     assert_eq!(shell(&cluster, "writer", "echo first > /data/row; sync; stat -c %u:%g /data/row").await, "1000:2000\n");
     let directory = directory_of(&cluster, "data").await;
@@ -74,6 +74,30 @@ async fn data_lives_as_long_as_its_claim() {
     assert_eq!(std::fs::read_dir(cluster.testbed.dir().join("w1/storage")).unwrap().count(), 0);
     drop(diagnostics);
     cluster.down().await;
+}
+
+/// A StatefulSet's pod is evicted for outgrowing its claim, and runs on with its data once the claim is expanded.
+async fn outgrown_and_expanded(cluster: &TestCluster) {
+    let script = "test -e /data/rows || dd if=/dev/zero of=/data/rows bs=1M count=3; exec sleep 3600";
+    let mounts = json!([{"name": "data", "mountPath": "/data"}]);
+    let container = json!({"name": "c", "image": "tricorn.local/busybox:1", "command": ["sh", "-c", script], "volumeMounts": mounts});
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Mi"}}});
+    let spec = json!({
+        "selector": {"matchLabels": {"app": "db"}},
+        "template": {"metadata": {"labels": {"app": "db"}}, "spec": {"terminationGracePeriodSeconds": 1, "containers": [container]}},
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
+        "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"},
+    });
+    cluster
+        .apply(&json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db"}, "spec": spec}).to_string())
+        .await
+        .ok();
+    let patch = r#"{"spec":{"resources":{"requests":{"storage":"8Mi"}}}}"#;
+    cluster.until_output("get events --field-selector reason=Evicted", &["\"2Mi\"", "patch pvc data-db-0", patch]).await;
+    cluster.kubectl_args(&["patch", "pvc", "data-db-0", "-p", patch]).await.ok();
+    cluster.until_output("get pvc data-db-0 -o jsonpath={.status.capacity.storage}", &["8Mi"]).await;
+    assert_eq!(shell(cluster, "db-0", "stat -c %s /data/rows").await, "3145728\n");
+    cluster.kubectl("delete statefulset db --wait=false").await.ok();
 }
 
 /// A directory, a single file and the service account token, each mounted inside a read-only volume.

@@ -1,4 +1,5 @@
-//! Says on a claim whose request has grown who is to expand it. The work is done by the CSI driver's resizer and the kubelet.
+//! Says on a claim whose request has grown who is to expand it. The work is done by the CSI driver's resizer and the kubelet, or by
+//! the `local-path` provisioner.
 
 use std::sync::Arc;
 
@@ -27,7 +28,8 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     builder.reconcile(Arc::new(this), Controller::reconcile).await
 }
 
-fn needs_expansion(claim: &PersistentVolumeClaim) -> bool {
+/// Whether a bound claim requests more than it has.
+pub(super) fn needs_expansion(claim: &PersistentVolumeClaim) -> bool {
     let size = claim.status.as_ref().and_then(|status| status.capacity.as_ref()?.get("storage")?.0.parse::<Quantity>().ok());
     size.is_some_and(|size| size < volumes::requested_size(claim))
 }

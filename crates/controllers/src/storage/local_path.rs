@@ -17,9 +17,10 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use tricorn_client::EventKind::{Normal, Warning};
-use tricorn_client::volumes::{SELECTED_NODE, claim_class};
+use tricorn_client::volumes::{SELECTED_NODE, capacity, claim_class, volume_name};
 use tricorn_client::{Deletion, Informer, Key, Next, Objects, Recorder, RequestError};
 
+use super::expand::needs_expansion;
 use crate::framework::{Builder, Context, ControllerError};
 use kubelet::{Directories, Kubelets};
 use plan::Reclaim;
@@ -70,8 +71,10 @@ async fn run_with(context: Context, directories: Arc<dyn Directories>) -> Result
 
 impl Provisioner {
     async fn provision(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
-        if !self.claims.get(&key).is_some_and(|claim| plan::needs_volume(&claim)) {
-            return Ok(Next::Done);
+        match self.claims.get(&key) {
+            Some(claim) if needs_expansion(&claim) => return self.expand(&claim).await,
+            Some(claim) if plan::needs_volume(&claim) => {}
+            _ => return Ok(Next::Done),
         }
         // The cache may still show a claim whose volume has been created, released and deleted since.
         let claim = self.objects.get::<PersistentVolumeClaim>(key.namespace(), &key.name).await?;
@@ -110,6 +113,18 @@ impl Provisioner {
             }
         })?;
         self.recorder.event(&claim, Normal, "ProvisioningSucceeded", format!("Successfully provisioned volume {name}"));
+        Ok(Next::Done)
+    }
+
+    /// A directory has no size of its own, so only the numbers change. The kubelet enforces the volume's.
+    async fn expand(&self, claim: &PersistentVolumeClaim) -> Result<Next, RequestError> {
+        let Some(name) = volume_name(claim) else { return Ok(Next::Done) };
+        let volume = self.objects.get::<PersistentVolume>(None, name).await?;
+        if let Some((volume, claim)) = volume.and_then(|volume| plan::expand(volume, claim)) {
+            self.objects.update(&volume).await?;
+            self.objects.update_status(&claim).await?;
+            self.recorder.event(&claim, Normal, "VolumeResizeSuccessful", format!("Resized volume {name} to {}", capacity(&volume)));
+        }
         Ok(Next::Done)
     }
 

@@ -59,14 +59,17 @@ struct ClaimUsage {
 pub(super) async fn claims(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "pvcprotection");
     let pods = builder.reads::<Pod>();
-    builder.on_change(&pods, |change: &Change<Pod>, queue: &Queue<Key>| {
-        // The old version counts too: after a relist it may be an earlier pod of the same name.
-        for pod in change.old().into_iter().chain([change.latest()]) {
-            volumes::claim_names(pod).for_each(|name| queue.add(Key::new(pod.namespace().unwrap_or_default(), name)));
-        }
-    });
+    builder.on_change(&pods, queue_claims);
     let usage = ClaimUsage { pods_by_claim: builder.index(pods::by_claim) };
     Protection::run(&context, builder, usage).await
+}
+
+/// Queues the claims of a pod that has changed.
+pub(super) fn queue_claims(change: &Change<Pod>, queue: &Queue<Key>) {
+    // The old version counts too: after a relist it may be an earlier pod of the same name.
+    for pod in change.old().into_iter().chain([change.latest()]) {
+        volumes::claim_names(pod).for_each(|name| queue.add(Key::new(pod.namespace().unwrap_or_default(), name)));
+    }
 }
 
 impl Usage for ClaimUsage {

@@ -10,18 +10,19 @@ use tricorn_client::pod_resources::{Resources, containers_total};
 
 use super::REASON;
 use crate::context::Context;
-use crate::pod::worker::Termination;
+use crate::pod::worker::{Termination, WorkerHandle};
 use crate::pod::{resources, spec};
 use crate::stats;
 use crate::stats::disk::{self, Freshness, LocalUsage};
 
 /// How often the pods that have limits are measured.
-const INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const INTERVAL: Duration = Duration::from_secs(5);
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 const RESOURCE: &str = "ephemeral-storage";
 
 /// The names of the limits in the metric `kubelet_evictions`.
-pub(super) const SIGNALS: [&str; 3] = [EMPTY_DIR, POD, CONTAINER];
+pub(super) const SIGNALS: [&str; 4] = [EMPTY_DIR, POD, CONTAINER, LOCAL_PATH];
+pub(super) const LOCAL_PATH: &str = "localpathfs.limit";
 const EMPTY_DIR: &str = "emptydirfs.limit";
 const POD: &str = "ephemeralpodfs.limit";
 const CONTAINER: &str = "ephemeralcontainerfs.limit";
@@ -38,13 +39,17 @@ pub(super) async fn enforce(context: Arc<Context>) {
         let measured = disk::local(&context, pods, Freshness::new(INTERVAL / 2, INTERVAL)).await;
         for ((pod, worker), usage) in limited.into_iter().zip(measured) {
             if let Some((signal, message)) = usage.and_then(|usage| exceeded_limit(&pod, &usage)) {
-                let termination =
-                    Termination { reason: REASON.into(), message, max_grace_period: Some(GRACE_PERIOD), is_disruption: false };
-                super::evict(&context, &worker, signal, termination);
+                evict(&context, &worker, signal, message);
                 evicted.insert(spec::uid(&pod).to_owned());
             }
         }
     }
+}
+
+/// Evicts a pod that has exceeded a limit of its own.
+pub(super) fn evict(context: &Context, worker: &WorkerHandle, signal: &'static str, message: String) {
+    let termination = Termination { reason: REASON.into(), message, max_grace_period: Some(GRACE_PERIOD), is_disruption: false };
+    super::evict(context, worker, signal, termination);
 }
 
 fn volume_limits(pod: &Pod) -> impl Iterator<Item = (&str, &Quantity)> {

@@ -3,6 +3,8 @@
 //!
 //! The volume is `pvc-UID/data`, which is open to whichever user its pod runs as. `pvc-UID` keeps the host's users out.
 
+mod capacity;
+
 use std::fs::{DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -10,7 +12,9 @@ use std::path::{Path, PathBuf};
 
 use http::StatusCode;
 
-use super::claims::Claims;
+use self::capacity::Capacities;
+pub use self::capacity::{OverCapacity, over_capacity};
+use super::claims::{BoundVolume, Claims, Source};
 use super::{blocking, if_present, remove_tree, set_mode};
 use crate::error::Error;
 
@@ -23,11 +27,17 @@ pub type Refusal = (StatusCode, String);
 pub struct LocalPath {
     root: PathBuf,
     claims: Claims,
+    capacities: Capacities,
 }
 
 impl LocalPath {
     pub(super) fn new(root: PathBuf, claims: Claims) -> Self {
-        Self { root, claims }
+        Self { root, claims, capacities: Capacities::default() }
+    }
+
+    /// The capacity of a volume, once it has been read.
+    pub(super) fn capacity_bytes(&self, name: &str) -> Option<u64> {
+        self.capacities.bytes(name)
     }
 
     /// Creates the directory of a new volume, durably, and returns it. An existing directory keeps its contents.
@@ -59,11 +69,20 @@ impl LocalPath {
     }
 
     fn directory(&self, name: &str) -> Result<PathBuf, Refusal> {
-        match name.strip_prefix("pvc-") {
-            Some(uid) if uid.len() == 36 && uid.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-') => Ok(self.root.join(name)),
-            _ => Err((StatusCode::BAD_REQUEST, format!("{name:?} is not the name of a local-path volume, which is pvc-UID"))),
+        match is_volume_name(name) {
+            true => Ok(self.root.join(name)),
+            false => Err((StatusCode::BAD_REQUEST, format!("{name:?} is not the name of a local-path volume, which is pvc-UID"))),
         }
     }
+}
+
+fn is_volume_name(name: &str) -> bool {
+    name.strip_prefix("pvc-").is_some_and(|uid| uid.len() == 36 && uid.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-'))
+}
+
+/// Whether the provisioner made this volume, in the storage directory or in an earlier one.
+pub(super) fn is_local_path(volume: &BoundVolume) -> bool {
+    volume.source == Source::LocalDirectory && is_volume_name(&volume.name) && volume.path.ends_with(Path::new(&volume.name).join(DATA))
 }
 
 fn create_directory(directory: &Path) -> io::Result<()> {

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 
 use super::claims::Source;
+use super::local_path::is_local_path;
 use super::walk::{open_directory, walk};
 use super::{VolumeManager, blocking, csi, deadline, mount, plugins};
 use crate::pod::spec;
@@ -62,6 +63,12 @@ impl VolumeManager {
             let path = bound.mounted_path(&volumes_dir, &volume.name);
             return match &bound.source {
                 Source::HostPath(_) => None,
+                _ if is_local_path(&bound) => {
+                    let usage = blocking(move || of_directory(&path)).await.ok()?;
+                    let capacity_bytes = self.local_path.capacity_bytes(&bound.name).unwrap_or(usage.capacity_bytes);
+                    let available_bytes = usage.available_bytes.min(capacity_bytes.saturating_sub(usage.used_bytes));
+                    Some(VolumeUsage { capacity_bytes, available_bytes, ..usage })
+                }
                 Source::LocalDirectory => deadline::run(&bound.path, move || of_file_system(&path)).await.ok(),
                 Source::LocalBlock => deadline::run(&bound.path, move || of_device(&path)).await.ok(),
                 Source::Mount(_) => of_mount(path).await,
@@ -76,12 +83,13 @@ impl VolumeManager {
         if volume.nfs.is_some() || mount::is_mount_point(&path).ok()? {
             return of_mount(path).await;
         }
-        let of_directory = move || {
-            let (used_bytes, inodes_used) = directory_usage(&path)?;
-            Ok(VolumeUsage { used_bytes, inodes_used, ..of_file_system(&path)? })
-        };
-        blocking(of_directory).await.ok()
+        blocking(move || of_directory(&path)).await.ok()
     }
+}
+
+fn of_directory(path: &Path) -> io::Result<VolumeUsage> {
+    let (used_bytes, inodes_used) = directory_usage(path)?;
+    Ok(VolumeUsage { used_bytes, inodes_used, ..of_file_system(path)? })
 }
 
 async fn of_mount(point: PathBuf) -> Option<VolumeUsage> {

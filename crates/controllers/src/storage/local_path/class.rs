@@ -53,6 +53,7 @@ fn class(is_default: bool) -> StorageClass {
     StorageClass {
         metadata: ObjectMeta { name: Some(NAME.into()), annotations, ..Default::default() },
         provisioner: PROVISIONER.into(),
+        allow_volume_expansion: Some(true),
         reclaim_policy: Some("Delete".into()),
         volume_binding_mode: Some("WaitForFirstConsumer".into()),
         ..Default::default()

@@ -36,7 +36,9 @@ impl Kubelets {
         let request = http::Request::builder().method(method).uri(uri).body(Vec::new()).map_err(|error| error.to_string())?;
         match tokio::time::timeout(REQUEST_TIMEOUT, self.0.request::<VolumeResponse>(request)).await {
             Ok(Ok(answer)) => Ok(answer.path),
-            Ok(Err(kube::Error::Api(status))) if status.code == 404 => Err("its kubelet has no local storage; upgrade its agent".into()),
+            Ok(Err(kube::Error::Api(status))) if status.code == 404 => {
+                Err("its kubelet has no local storage: upgrade its agent, or give a node with another kubelet static volumes".into())
+            }
             Ok(Err(kube::Error::Api(status))) => Err(status.message),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(format!("its kubelet did not answer within {}s", REQUEST_TIMEOUT.as_secs())),

@@ -1,19 +1,25 @@
-//! Validates claims, builds their PersistentVolumes, and decides when a volume is reclaimed. Pure.
+//! Validates claims, builds and expands their PersistentVolumes, and decides when a volume is reclaimed. Pure.
+
+use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
     LocalVolumeSource, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume, PersistentVolumeClaim,
     PersistentVolumeSpec, VolumeNodeAffinity,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::apimachinery::pkg::api::resource;
 use kube::api::ObjectMeta;
 use kube::{Resource, ResourceExt};
 use tricorn_client::Key;
 use tricorn_client::volumes::{self, PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER};
+use tricorn_meta::Quantity;
 
 use super::PROVISIONER;
 
 /// Holds a volume until its data is gone. It is the one that upstream's external provisioners use.
 pub(super) const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
+/// Smaller requests are rounded up to this. The kubelet enforces the capacity, and even an empty directory takes a block.
+const MIN_CAPACITY_BYTES: i64 = 1 << 20;
 
 /// Whether the binder has asked this provisioner for a volume.
 pub(super) fn needs_volume(claim: &PersistentVolumeClaim) -> bool {
@@ -44,7 +50,6 @@ pub(super) fn check(claim: &PersistentVolumeClaim, class: &StorageClass) -> Resu
         (spec.volume_attributes_class_name.is_some_and(|name| !name.is_empty()), "spec.volumeAttributesClassName"),
         (class.parameters.as_ref().is_some_and(|all| !all.is_empty()), "a class with parameters"),
         (class.mount_options.as_ref().is_some_and(|all| !all.is_empty()), "a class with mountOptions"),
-        (class.allow_volume_expansion == Some(true), "a class with allowVolumeExpansion"),
     ];
     if let Some((_, what)) = unsupported.iter().find(|(is_asked, _)| *is_asked) {
         return Err(format!("{what} is not supported by {PROVISIONER}"));
@@ -61,7 +66,6 @@ pub(super) fn volume(claim: &PersistentVolumeClaim, class: &StorageClass, node: 
     let wanted = claim.spec.clone().unwrap_or_default();
     let on_node = NodeSelectorRequirement { key: "kubernetes.io/hostname".into(), operator: "In".into(), values: Some(vec![node.into()]) };
     let terms = vec![NodeSelectorTerm { match_expressions: Some(vec![on_node]), match_fields: None }];
-    let size = wanted.resources.and_then(|resources| resources.requests?.remove_entry("storage"));
     PersistentVolume {
         metadata: ObjectMeta {
             name: Some(volume_name(claim)),
@@ -71,7 +75,7 @@ pub(super) fn volume(claim: &PersistentVolumeClaim, class: &StorageClass, node: 
         },
         spec: Some(PersistentVolumeSpec {
             access_modes: wanted.access_modes,
-            capacity: Some(size.into_iter().collect()),
+            capacity: Some(storage(volumes::requested_size(claim).max(Quantity::from_bytes(MIN_CAPACITY_BYTES)))),
             claim_ref: Some(claim.object_ref(&())),
             local: Some(LocalVolumeSource { path, fs_type: None }),
             node_affinity: Some(VolumeNodeAffinity { required: Some(NodeSelector { node_selector_terms: terms }) }),
@@ -81,6 +85,25 @@ pub(super) fn volume(claim: &PersistentVolumeClaim, class: &StorageClass, node: 
         }),
         status: None,
     }
+}
+
+fn storage(size: Quantity) -> BTreeMap<String, resource::Quantity> {
+    [("storage".to_owned(), resource::Quantity(size.to_string()))].into()
+}
+
+fn is_ours(volume: &PersistentVolume) -> bool {
+    volume.annotations().get(PROVISIONED_BY).is_some_and(|provisioner| provisioner == PROVISIONER)
+}
+
+/// The volume and the claim once the claim has grown to its request, if the volume is this provisioner's and the claim's.
+pub(super) fn expand(mut volume: PersistentVolume, claim: &PersistentVolumeClaim) -> Option<(PersistentVolume, PersistentVolumeClaim)> {
+    if !is_ours(&volume) || !volumes::is_reserved_for(&volume, claim) {
+        return None;
+    }
+    let (mut claim, size) = (claim.clone(), storage(volumes::capacity(&volume).max(volumes::requested_size(claim))));
+    volume.spec.get_or_insert_default().capacity = Some(size.clone());
+    claim.status.get_or_insert_default().capacity = Some(size);
+    Some((volume, claim))
 }
 
 /// How to reclaim a volume.
@@ -99,8 +122,7 @@ pub(super) enum Reclaim {
 }
 
 pub(super) fn reclaim(volume: &PersistentVolume) -> Reclaim {
-    let is_ours = volume.annotations().get(PROVISIONED_BY).is_some_and(|provisioner| provisioner == PROVISIONER);
-    let Some(spec) = volume.spec.as_ref().filter(|_| is_ours) else { return Reclaim::Nothing };
+    let Some(spec) = volume.spec.as_ref().filter(|_| is_ours(volume)) else { return Reclaim::Nothing };
     let claim = spec.claim_ref.clone().unwrap_or_default();
     let claim_uid = claim.uid.filter(|uid| !uid.is_empty());
     let is_deleting = volume.metadata.deletion_timestamp.is_some() && volume.finalizers().iter().any(|finalizer| finalizer == FINALIZER);

@@ -134,6 +134,22 @@ async fn the_scheduler_chooses_again_if_the_node_fails_or_does_not_exist() {
     assert!(h.list::<PersistentVolume>().await.is_empty() && nodes.paths.lock().is_empty());
 }
 
+#[tokio::test]
+async fn an_expansion_raises_the_capacity_of_the_volume_and_then_of_the_claim() {
+    let (h, _) = start(Config::default()).await;
+    let name = provision(&h, "data").await;
+    h.patch_status::<PersistentVolumeClaim>("data", json!({"status": {"phase": "Bound", "capacity": {"storage": "1Gi"}}})).await;
+    h.patch::<PersistentVolumeClaim>("data", json!({"spec": {"resources": {"requests": {"storage": "3Gi"}}}})).await;
+    let grown = h.wait_for::<PersistentVolumeClaim>("data", |claim| json!(claim.status)["capacity"]["storage"] == "3Gi").await;
+    let mut volume = h.get::<PersistentVolume>(&name).await.unwrap();
+    assert_eq!(capacity(&volume).to_string(), "3Gi");
+    volume.annotations_mut().clear();
+    assert!(plan::expand(volume, &grown).is_none(), "another provisioner's volume");
+
+    let tiny = serde_json::from_value(json!({"spec": {"resources": {"requests": {"storage": "1"}}}})).unwrap();
+    assert_eq!(capacity(&plan::volume(&tiny, &StorageClass::default(), "w1", String::new())).to_string(), "1Mi");
+}
+
 #[test]
 fn what_a_directory_cannot_provide_is_refused() {
     for (of_claim, of_class, cause) in [

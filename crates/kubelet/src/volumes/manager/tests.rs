@@ -236,6 +236,33 @@ async fn local_path_deletes_only_its_own_unused_directories() {
 }
 
 #[tokio::test]
+async fn a_local_path_volume_is_over_capacity_until_it_is_expanded() {
+    let root = tempfile::tempdir().unwrap();
+    let (node, persistent) = (Fixture::new(root.path()), format!("persistentvolumes/{VOLUME}"));
+    let path = node.context.volumes.local_path.create(VOLUME).await.unwrap();
+    node.api.serve_claim("claim", json!({"local": {"path": path}, "capacity": {"storage": "1Mi"}}));
+    node.api.put(&persistent, node.api.get("persistentvolumes/pv"));
+    node.api.merge("namespaces/n/persistentvolumeclaims/claim", &json!({"spec": {"volumeName": VOLUME}}));
+    let writer = pod_with_claim("u", None);
+    let reader = pod("r", &json!([{"name": "data", "persistentVolumeClaim": {"claimName": "claim", "readOnly": true}}]), &json!({}));
+    let over = async |pod: &Pod| {
+        node.set_up(pod).await.unwrap();
+        let volume = crate::volumes::over_capacity(&node.context, pod, &mut Duration::default()).await?;
+        Some((volume.claim, volume.used_bytes >> 20, volume.capacity.to_string()))
+    };
+    assert_eq!(over(&writer).await, None);
+
+    write(&path.join("rows"), &"x".repeat(2 << 20));
+    assert_eq!(over(&writer).await, Some(("claim".into(), 2, "1Mi".into())));
+    assert_eq!(over(&reader).await, None);
+
+    node.api.merge(&persistent, &json!({"spec": {"capacity": {"storage": "4Mi"}}}));
+    assert_eq!(over(&writer).await, None);
+    let usage = node.context.volumes.usage(&writer).await.remove(0);
+    assert_eq!([usage.used_bytes, usage.available_bytes, usage.capacity_bytes].map(|bytes| bytes >> 20), [2, 1, 4]);
+}
+
+#[tokio::test]
 async fn nfs_is_mounted_once_and_again_after_a_reboot_without_the_api() {
     let Some(root) = private_mounts() else { return };
     let inline = pod("inline", &json!([{"name": "v", "nfs": {"server": "nas", "path": "/a b", "readOnly": true}}]), &json!({}));
