@@ -30,7 +30,7 @@ use crate::rest::verbs::Watches;
 use crate::rest::{Admission, WritePipeline};
 use crate::storage::Storage;
 use crate::tasks::Tasks;
-use health::Check;
+use health::{Check, Part};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -158,20 +158,20 @@ impl Server {
     fn ready_checks(&self) -> Vec<Check> {
         let store = self.storage.registry.store();
         let is_in_touch = store.leadership().borrow().is_receiving_updates();
-        let bootstrapped = self.bootstrap.is_ready();
         let mut checks = vec![
             ("ping", true),
+            ("log", true),
             ("etcd", is_in_touch),
             ("etcd-readiness", is_in_touch && !store.is_stalled()),
             ("informer-sync", self.authorization.is_synced()),
-            // kube-apiserver's names, for clients that ask for one of these checks.
-            ("poststarthook/crd-informer-synced", self.custom_resources.is_ready()),
-            ("poststarthook/apiservice-registration-controller", self.aggregator.is_ready()),
-            ("poststarthook/start-system-namespaces-controller", bootstrapped),
-            ("poststarthook/rbac/bootstrap-roles", bootstrapped),
-            ("poststarthook/scheduling/bootstrap-system-priority-classes", bootstrapped),
             ("shutdown", !self.stop.is_cancelled()),
         ];
+        checks.extend(health::startup_checks(|part| match part {
+            Part::Authorization => self.authorization.is_synced(),
+            Part::CustomResources => self.custom_resources.is_ready(),
+            Part::Aggregator => self.aggregator.is_ready(),
+            Part::Bootstrap => self.bootstrap.is_ready(),
+        }));
         checks.extend(self.storage.registry.encryption().kms_health().map(|is_healthy| ("kms-providers", is_healthy)));
         checks
     }

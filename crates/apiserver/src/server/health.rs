@@ -9,8 +9,46 @@ use http::StatusCode;
 /// A check's name, and whether it passes.
 pub(crate) type Check = (&'static str, bool);
 
+/// A part of the server that must have started before it is ready.
+#[derive(Clone, Copy)]
+pub(crate) enum Part {
+    Authorization,
+    CustomResources,
+    Aggregator,
+    Bootstrap,
+}
+
+/// kube-apiserver's checks of its startup, each with the part that does that work here. Clients ask for them by name.
+const STARTUP_CHECKS: [(&str, Part); 19] = [
+    ("poststarthook/generic-apiserver-start-informers", Part::Authorization),
+    ("poststarthook/start-apiserver-admission-initializer", Part::Authorization),
+    ("poststarthook/storage-readiness", Part::Authorization),
+    ("poststarthook/start-apiextensions-informers", Part::CustomResources),
+    ("poststarthook/start-apiextensions-controllers", Part::CustomResources),
+    ("poststarthook/crd-informer-synced", Part::CustomResources),
+    ("poststarthook/start-kube-aggregator-informers", Part::Aggregator),
+    ("poststarthook/apiservice-registration-controller", Part::Aggregator),
+    ("poststarthook/apiservice-status-local-available-controller", Part::Aggregator),
+    ("poststarthook/apiservice-status-remote-available-controller", Part::Aggregator),
+    ("poststarthook/apiservice-openapi-controller", Part::Aggregator),
+    ("poststarthook/bootstrap-controller", Part::Bootstrap),
+    ("poststarthook/start-system-namespaces-controller", Part::Bootstrap),
+    ("poststarthook/start-service-ip-repair-controllers", Part::Bootstrap),
+    ("poststarthook/start-cluster-authentication-info-controller", Part::Bootstrap),
+    ("poststarthook/rbac/bootstrap-roles", Part::Bootstrap),
+    ("poststarthook/scheduling/bootstrap-system-priority-classes", Part::Bootstrap),
+    ("poststarthook/kube-apiserver-autoregistration", Part::Bootstrap),
+    ("autoregister-completion", Part::Bootstrap),
+];
+
+/// The checks of the server's startup.
+pub(crate) fn startup_checks(has_started: impl Fn(Part) -> bool) -> impl Iterator<Item = Check> {
+    STARTUP_CHECKS.into_iter().map(move |(name, part)| (name, has_started(part)))
+}
+
+/// These have kube-apiserver's names, but pass while the process serves: a restart does not help a server that waits for a quorum.
 fn live_checks() -> Vec<Check> {
-    vec![("ping", true), ("log", true)]
+    [("ping", true), ("log", true), ("etcd", true)].into_iter().chain(startup_checks(|_| true)).collect()
 }
 
 /// Whether the path is a health endpoint or a check below one.
