@@ -168,6 +168,40 @@ impl Registry {
         Err(too_many_conflicts(resource, name))
     }
 
+    /// Deletes an object that cannot be decrypted or parsed. Fails for any other.
+    pub async fn delete_unreadable(
+        &self,
+        resource: &StoredResource,
+        namespace: &str,
+        name: &str,
+        options: WriteOptions,
+    ) -> Result<(), Status> {
+        let (key, group, plural) = (resource.key(namespace, name), &resource.group, &resource.plural);
+        let kv = self.read_key(&key).await?.ok_or_else(|| Status::not_found(group, plural, name))?;
+        if let Ok(Some(_)) = self.decoder(resource).decode(&kv).await {
+            return Err(Status::conflict(
+                group,
+                plural,
+                name,
+                "the object is readable, so delete it without the option that ignores read errors",
+            ));
+        }
+        // The object may be intact, and only the plugin that decrypts it be down.
+        self.encryption().probe().await;
+        if self.encryption().kms_health() == Some(false) {
+            return Err(Status::service_unavailable(
+                "a KMS plugin is unhealthy: repair it, or remove it from the encryption configuration",
+            ));
+        }
+        if options.dry_run {
+            return Ok(());
+        }
+        match self.write(resource, &key, kv.mod_revision, None, &ExtraOps::default(), options).await? {
+            TxnOutcome::Committed(_) => Ok(()),
+            _ => Err(Status::modified(group, plural, name)),
+        }
+    }
+
     /// Executes one action. The inner `Err` asks for a retry and holds the current object, or `None` if that was deleted.
     async fn apply_action(
         &self,

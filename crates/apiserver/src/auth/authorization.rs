@@ -111,8 +111,13 @@ impl Authorization {
 
     /// Also requires the `create` verb: for an update or apply that creates its object, and for exec, attach and port-forward over GET.
     pub(crate) fn authorize_create<'a>(&'a self, context: &'a RequestContext) -> BoxFuture<'a, Result<(), Status>> {
+        self.authorize_verb(context, "create")
+    }
+
+    /// Also requires `verb` on what the request is about.
+    pub(crate) fn authorize_verb<'a>(&'a self, context: &'a RequestContext, verb: &'a str) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
-            let attributes = Attributes { verb: "create", ..attributes(context) };
+            let attributes = Attributes { verb, ..attributes(context) };
             require_allowed(&attributes, &self.authorize(&attributes).await?)
         })
     }

@@ -288,10 +288,40 @@ impl RequestOptions for DeleteParameters {
     }
 }
 
+const IGNORE_READ_ERRORS: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
+
 impl DeleteParameters {
+    /// Whether the client asks to delete an object that cannot be read.
+    pub(crate) fn ignores_read_errors(query: &Query, body: &Value) -> bool {
+        body[IGNORE_READ_ERRORS].as_bool().or_else(|| query.boolean(IGNORE_READ_ERRORS)) == Some(true)
+    }
+
+    /// The options of an ordinary deletion.
+    pub(crate) fn parse(query: &Query, body: &Value) -> Result<Self, Status> {
+        if Self::ignores_read_errors(query, body) {
+            let detail = "is allowed only with DELETE of one object, try again after removing the option";
+            return Err(invalid_options("DeleteOptions", vec![FieldError::invalid(&FieldPath::new(IGNORE_READ_ERRORS), true, detail)]));
+        }
+        Self::parse_fields(query, body)
+    }
+
+    /// The options for deleting an object that cannot be read. Those that need the object are refused.
+    pub(crate) fn parse_for_unreadable(query: &Query, body: &Value) -> Result<Self, Status> {
+        let this = Self::parse_fields(query, body)?;
+        let given = [
+            ("propagationPolicy", this.propagation.is_some() && this.orphan_dependents.is_none()),
+            ("orphanDependents", this.orphan_dependents.is_some()),
+            ("gracePeriodSeconds", this.grace_seconds.is_some()),
+            ("preconditions", !body["preconditions"].is_null() || query.get("uid").or(query.get("resourceVersion")).is_some()),
+        ];
+        let refuse = |name| FieldError::invalid(&FieldPath::new(IGNORE_READ_ERRORS), true, format!("cannot be set together with .{name}"));
+        let errors: Vec<_> = given.into_iter().filter(|(_, is_given)| *is_given).map(|(name, _)| refuse(name)).collect();
+        if errors.is_empty() { Ok(this) } else { Err(invalid_options("DeleteOptions", errors)) }
+    }
+
     /// Takes each option from the body if it is there, and otherwise from the query. Upstream ignores the query when there is a body, even
     /// `dryRun`.
-    pub(crate) fn parse(query: &Query, body: &Value) -> Result<Self, Status> {
+    fn parse_fields(query: &Query, body: &Value) -> Result<Self, Status> {
         let grace_seconds = match body.get("gracePeriodSeconds").and_then(Value::as_i64) {
             None => number(query, "gracePeriodSeconds")?,
             given => given,

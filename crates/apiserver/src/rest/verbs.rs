@@ -3,6 +3,7 @@
 mod create;
 mod delete;
 mod delete_collection;
+mod delete_unreadable;
 mod get;
 mod list;
 mod patch;

@@ -28,6 +28,9 @@ const MAX_GRACE_SECONDS: i64 = 1000 * 365 * 24 * 60 * 60;
 
 pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, handler: &ResourceHandler, bytes: &[u8]) -> HandlerResult {
     let options = decode::delete_options(context, bytes)?;
+    if DeleteParameters::ignores_read_errors(&context.query, &options) {
+        return Box::pin(super::delete_unreadable::serve(pipeline, context, Target::new(handler, context), &options)).await;
+    }
     let mut parameters = DeleteParameters::parse(&context.query, &options)?;
     // Only for a single object. In a collection's query, `resourceVersion` belongs to the list.
     for (name, precondition) in [("uid", &mut parameters.uid), ("resourceVersion", &mut parameters.resource_version)] {
