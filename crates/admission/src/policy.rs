@@ -18,8 +18,8 @@ use tricorn_meta::json::text;
 use tricorn_meta::{GroupVersionKind, Reason, Status, StatusCause};
 use tricorn_schema::admission_cel::Compiler;
 
+use crate::Matcher;
 use crate::expression::{Input, MatchConditions, OUT_OF_BUDGET, Scope};
-use crate::{AdmissionAttributes, Matcher};
 
 /// A compiled policy. `R` is [`Validations`] or [`Mutations`].
 pub struct Policy<R> {
@@ -69,13 +69,6 @@ pub fn param_kind(policy: &Value) -> Option<GroupVersionKind> {
     let kind = policy["spec"].get("paramKind").filter(|kind| kind.is_object())?;
     let (group, version) = split_api_version(text(kind, "apiVersion"));
     Some(GroupVersionKind::new(group, version, text(kind, "kind")))
-}
-
-/// Whether policies never see a request. Reviews are exempt, because a policy that refused them would break authentication and
-/// authorization.
-pub fn is_exempt(request: &AdmissionAttributes<'_>) -> bool {
-    matches!(request.resource.group.as_str(), "authentication.k8s.io" | "authorization.k8s.io")
-        && request.resource.resource.ends_with("reviews")
 }
 
 /// What one evaluation of a policy sees.

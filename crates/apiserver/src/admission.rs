@@ -162,6 +162,12 @@ fn normalized(object: &Value) -> Value {
     object
 }
 
+/// Webhooks and policies never see reviews, because refusing those would break authentication and authorization.
+fn is_review(request: &AdmissionAttributes<'_>) -> bool {
+    matches!(request.resource.group.as_str(), "authentication.k8s.io" | "authorization.k8s.io")
+        && request.resource.resource.ends_with("reviews")
+}
+
 fn may_apply(plugins: &[Box<dyn DynamicPlugin>], request: &AdmissionAttributes<'_>) -> bool {
-    plugins.iter().any(|plugin| !plugin.is_idle()) && request.resource.group != CONFIGURATION_GROUP
+    plugins.iter().any(|plugin| !plugin.is_idle()) && request.resource.group != CONFIGURATION_GROUP && !is_review(request)
 }

@@ -11,7 +11,7 @@ use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin, read_namespac
 /// Namespaces that cannot be deleted.
 const UNDELETABLE_NAMESPACES: &[&str] = &["default", "kube-system", "kube-public"];
 
-/// Rejects writes to a namespace that does not exist, new objects in a terminating one, and the deletion of system namespaces.
+/// Rejects new objects in a namespace that does not exist or is terminating, and the deletion of system namespaces.
 pub struct NamespaceLifecycle;
 
 impl NamespaceLifecycle {
@@ -37,10 +37,10 @@ impl Plugin for NamespaceLifecycle {
     fn mutates(&self, request: &AdmissionAttributes<'_>) -> bool {
         match request.operation {
             Operation::Delete => request.is_for_namespace() && UNDELETABLE_NAMESPACES.contains(&request.name),
-            Operation::Create | Operation::Update => {
+            Operation::Create => {
                 !request.namespace.is_empty() && !request.is_for_namespace() && request.resource.resource != "localsubjectaccessreviews"
             }
-            Operation::Connect => false,
+            Operation::Update | Operation::Connect => false,
         }
     }
 

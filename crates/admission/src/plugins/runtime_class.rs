@@ -78,8 +78,8 @@ fn set_overhead(request: &mut AdmissionAttributes<'_>, class: &Value) -> Result<
 
 /// Adds a class's tolerations. If one toleration covers another, only the wider one is kept.
 fn merge_tolerations(pod: &mut Value, added: &[Value]) {
-    let mut all = list(pod, "spec.tolerations").to_vec();
-    for one in added {
+    let mut all: Vec<Value> = Vec::new();
+    for one in list(pod, "spec.tolerations").iter().chain(added) {
         if !all.iter().any(|other| covers(other, one)) {
             all.retain(|other| !covers(one, other));
             all.push(one.clone());

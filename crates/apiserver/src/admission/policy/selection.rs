@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::Instant;
 use tricorn_admission::expression::Input;
-use tricorn_admission::policy::{self, Binding, Denial, Policy, PolicyInput};
+use tricorn_admission::policy::{Binding, Denial, Policy, PolicyInput};
 use tricorn_admission::{Matched, Phase, read_namespace};
 use tricorn_meta::Status;
 
@@ -70,9 +70,6 @@ impl<R: 'static> PolicySource<R> {
 
     /// Returns the current policies and bindings, unless none can apply to the request.
     pub(super) async fn load(&self, dispatch: &Dispatch<'_, '_>) -> Result<Option<Snapshot<'_, R>>, Status> {
-        if policy::is_exempt(dispatch.request()) {
-            return Ok(None);
-        }
         let bindings = self.bindings.load(dispatch.request()).await?;
         if bindings.iter().next().is_none() {
             return Ok(None);

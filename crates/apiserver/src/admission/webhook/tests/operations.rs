@@ -39,6 +39,7 @@ async fn every_write_and_connection_passes_both_phases() {
     api.create("/api/v1/namespaces/default/bindings", &binding("q")).await;
     api.create(&format!("{pod}/eviction"), &named("p")).await;
     api.create("/api/v1/namespaces/default/serviceaccounts/default/token", &json!({})).await;
+    // Webhooks never see a review.
     api.create("/apis/authentication.k8s.io/v1/selfsubjectreviews", &json!({})).await;
 
     let expected = [
@@ -58,7 +59,6 @@ async fn every_write_and_connection_passes_both_phases() {
         "CREATE bindings q Binding CreateOptions",
         "CREATE pods eviction p Eviction CreateOptions",
         "CREATE serviceaccounts token default TokenRequest CreateOptions",
-        "CREATE selfsubjectreviews SelfSubjectReview CreateOptions",
     ];
     assert_eq!(summaries(&mutating), expected);
     assert_eq!(summaries(&validating), expected);
