@@ -27,7 +27,8 @@ pub fn matching_service_selector<'a>(service: &'a Service, pod: &Pod) -> Option<
     wanted.iter().all(|(key, value)| pod.metadata.labels.as_ref().and_then(|labels| labels.get(key)) == Some(value)).then_some(wanted)
 }
 
-fn matches_selector(selector: &NodeSelector, node: &Node) -> bool {
+/// Whether the node matches any term of the selector.
+pub fn matches_selector(selector: &NodeSelector, node: &Node) -> bool {
     selector.node_selector_terms.iter().any(|term| matches_term(term, node))
 }
 

@@ -40,6 +40,13 @@ impl Executor {
                 self.report(pod, "Unschedulable", &message, preempted.then_some(preemption.node.as_str())).await;
                 if preempted { Outcome::Unschedulable } else { Outcome::Failed }
             }
+            Action::Release { message, release } => {
+                if let Err(error) = with_timeout(release.release(pod, &self.api)).await {
+                    warn!(pod = %pod.key, %error, "failed to release the claim of an unschedulable pod");
+                }
+                self.report(pod, "Unschedulable", &message, None).await;
+                Outcome::Failed
+            }
             Action::ReportUnschedulable { message, nominated_node } => {
                 self.report(pod, "Unschedulable", &message, nominated_node.as_deref()).await;
                 Outcome::Unschedulable

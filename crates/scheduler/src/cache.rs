@@ -1,6 +1,7 @@
 //! The scheduler's own view of the cluster. It includes assumed pods: those that have been given a node but are not bound yet.
 
 mod affinity_term;
+mod devices;
 mod node_info;
 mod pod_info;
 mod storage;
@@ -17,10 +18,13 @@ use tricorn_client::Key;
 pub(crate) use tricorn_client::pod_resources::Resources;
 
 pub(crate) use self::affinity_term::{AffinityTerm, NamespaceLabels, parse_selector};
+pub(crate) use self::devices::{
+    AssumedAllocation, Claims, DeviceInfo, Devices, Pool, PoolState, allocation_of, amount, is_same_allocation,
+};
 pub(crate) use self::node_info::NodeInfo;
 pub(crate) use self::pod_info::{PodInfo, SpreadConstraint};
 pub(crate) use self::storage::{Assumption, Storage, claim_of};
-pub(crate) use self::store::{Counts, Delta, Store};
+pub(crate) use self::store::{Counts, Delta, Store, version_of};
 
 /// Nodes with their pods, and the other objects that plugins read.
 #[derive(Clone, Default)]
@@ -36,6 +40,7 @@ pub(crate) struct Cache {
     image_nodes: Counts<String>,
     pub(crate) namespaces: NamespaceLabels,
     pub(crate) storage: Storage,
+    pub(crate) devices: Devices,
     pub(crate) budgets: Store<PodDisruptionBudget>,
     pub(crate) services: Store<Service>,
     pub(crate) replica_sets: Store<ReplicaSet>,

@@ -9,7 +9,9 @@ mod events;
 mod fit_error;
 mod score;
 
+use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tricorn_client::{Objects, RequestError};
@@ -75,6 +77,11 @@ pub(crate) trait Filter<'a> {
 
     /// Updates what PreFilter counted, as if `other` had been added to `node` (`delta` is 1) or removed from it (-1). Preemption calls this.
     fn count_pod(&mut self, _other: &PodInfo, _node: &'a NodeInfo, _delta: i64) {}
+
+    /// An error that it met on some node. The pod is then not scheduled at all, but tried again after its back-off.
+    fn error(&self) -> Option<&str> {
+        None
+    }
 }
 
 impl<F: Fn(&NodeInfo) -> Result<(), Rejection>> Filter<'_> for F {
@@ -94,8 +101,15 @@ pub(crate) enum PostFilterResult {
     Preempt(Preemption),
     /// The victims of an earlier preemption are still terminating. The pod keeps its nominated node.
     Wait(String),
+    /// The pod gives up something that it holds, and is tried again after its back-off.
+    Release { reason: String, release: Arc<dyn Release> },
     /// Nothing helps, for this reason.
     Unschedulable(String),
+}
+
+/// The write with which a pod that fits nowhere gives up what it holds.
+pub(crate) trait Release: Debug + Send + Sync {
+    fn release<'a>(&'a self, pod: &'a PodInfo, api: &'a Objects) -> BoxFuture<'a, Result<(), RequestError>>;
 }
 
 #[derive(Clone, Debug)]
@@ -109,8 +123,13 @@ pub(crate) trait Reservation: Send + Sync {
     /// The first half of PreBind: writes to the API. It runs in a task of its own.
     fn pre_bind<'a>(&'a self, api: &'a Objects) -> BoxFuture<'a, Result<(), String>>;
 
-    /// The second half of PreBind: whether the writes have had their effect. It is asked again whenever a node or storage object changes.
+    /// The second half of PreBind: whether the writes have had their effect. It is asked again whenever a node, claim or volume changes.
     fn is_ready(&self, cache: &Cache) -> Result<bool, String>;
+
+    /// How long the pod waits for that.
+    fn timeout(&self) -> Duration {
+        Duration::from_mins(10)
+    }
 
     /// Unreserve: removes what Reserve recorded. It also runs after a successful PreBind, when the cached objects themselves show it.
     fn unreserve(&self, cache: &mut Cache);

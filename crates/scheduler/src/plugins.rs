@@ -2,6 +2,7 @@
 
 mod default_binder;
 mod default_preemption;
+mod dynamic_resources;
 mod image_locality;
 mod inter_pod_affinity;
 mod node_affinity;
@@ -35,6 +36,7 @@ pub(crate) static PLUGINS: &[&dyn Plugin] = &[
     &volume_zone::VolumeZone,
     &pod_topology_spread::PodTopologySpread,
     &inter_pod_affinity::InterPodAffinity,
+    &dynamic_resources::DynamicResources::DEFAULT,
     &default_preemption::DefaultPreemption,
     &node_resources::NodeResourcesBalancedAllocation,
     &image_locality::ImageLocality,

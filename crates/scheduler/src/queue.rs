@@ -111,7 +111,7 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// Adds a pod, or updates it. A change of its spec or labels makes it active.
+    /// Adds a pod, or updates it. A change of its spec, its labels or the names of its generated claims makes it active.
     pub(crate) fn upsert(&mut self, pod: Arc<PodInfo>) {
         let key = pod.key.clone();
         let Some(entry) = self.entries.get_mut(&key) else {
@@ -121,7 +121,8 @@ impl Queue {
             self.pending.gated += 1;
             return self.activate(&key);
         };
-        let changed = entry.pod.pod.spec != pod.pod.spec || entry.pod.labels() != pod.labels();
+        let [old_claims, new_claims] = [&entry.pod, &pod].map(|pod| pod.pod.status.as_ref()?.resource_claim_statuses.as_ref());
+        let changed = entry.pod.pod.spec != pod.pod.spec || entry.pod.labels() != pod.labels() || old_claims != new_claims;
         entry.pod = pod;
         match entry.state {
             State::Gated | State::Unschedulable { .. } if changed => self.activate(&key),

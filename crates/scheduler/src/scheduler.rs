@@ -6,18 +6,15 @@ mod updates;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tricorn_client::Key;
 
 pub(crate) use self::updates::Update;
 use crate::cache::{Cache, PodInfo};
-use crate::framework::{ClusterEvent, FitError, PostFilterResult, Preemption, QueueingHint, Reservation, TieBreak, select_node};
+use crate::framework::{ClusterEvent, FitError, PostFilterResult, Preemption, QueueingHint, Release, Reservation, TieBreak, select_node};
 use crate::plugins::PLUGINS;
 use crate::queue::{Nominator, Queue};
-
-/// How long PreBind waits for its writes to take effect, as upstream's `bindTimeoutSeconds`.
-const PRE_BIND_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Reservations with the names of their plugins.
 pub(crate) type Reservations = Vec<(&'static str, Arc<dyn Reservation>)>;
@@ -32,6 +29,10 @@ pub(crate) enum Action {
     Preempt {
         message: String,
         preemption: Preemption,
+    },
+    Release {
+        message: String,
+        release: Arc<dyn Release>,
     },
     ReportUnschedulable {
         message: String,
@@ -63,6 +64,12 @@ struct PreBinding {
     reservations: Reservations,
     /// Set once PreBind's writes are done. From then on the pod waits without occupying a task.
     deadline: Option<Instant>,
+}
+
+impl PreBinding {
+    fn timeout(&self) -> std::time::Duration {
+        self.reservations.iter().map(|(_, reservation)| reservation.timeout()).max().unwrap_or_default()
+    }
 }
 
 #[derive(Default)]
@@ -103,7 +110,7 @@ impl Scheduler {
         let pre_binding = self.pre_binding.get_mut(&pod.key).filter(|waiting| waiting.pod.is_same_pod(pod));
         match (outcome, pre_binding) {
             (Outcome::PreBindWritten, Some(waiting)) => {
-                waiting.deadline = Some(now + PRE_BIND_TIMEOUT);
+                waiting.deadline = Some(now + waiting.timeout());
                 self.next_pre_bind_check = Some(now);
             }
             (Outcome::PreBindFailed { plugin, error }, Some(_)) => self.fail_pre_bind(pod, plugin, &error, now),
@@ -123,6 +130,7 @@ impl Scheduler {
     /// One scheduling cycle. Capacity that is kept for nominated pods of at least the same priority is not available, not even by
     /// preempting the same victims again.
     fn schedule(&mut self, pod: &Arc<PodInfo>, tie_break: TieBreak, now: Instant) -> Action {
+        self.cache.devices.claims.expire(now);
         let result = self.cache.with_nominated(&self.nominator.ahead_of(pod), |cache| {
             select_node(PLUGINS, pod, cache, tie_break).map_err(|error| {
                 let post_filter = PLUGINS.iter().find_map(|plugin| plugin.post_filter(pod, cache, &error));
@@ -131,6 +139,7 @@ impl Scheduler {
         });
         match result {
             Ok(node) => self.assume(pod, node, now),
+            Err((error, _)) if error.filter_error.is_some() => Action::ReportError { message: error.to_string() },
             Err((error, post_filter)) => self.reject(pod, *error, post_filter, now),
         }
     }
@@ -154,6 +163,9 @@ impl Scheduler {
             Some(PostFilterResult::Preempt(preemption)) => (Some(preemption.node.clone()), Some(preemption), None),
             Some(PostFilterResult::Wait(reason)) => (pod.nominated_node().map(str::to_owned), None, Some(reason)),
             Some(PostFilterResult::Unschedulable(reason)) => (None, None, Some(reason)),
+            Some(PostFilterResult::Release { reason, release }) => {
+                return Action::Release { message: format!("{error} {reason}"), release };
+            }
             None => (None, None, None),
         };
         match &nominated_node {
@@ -175,7 +187,7 @@ impl Scheduler {
         for waiting in self.pre_binding.values() {
             let Some(deadline) = waiting.deadline else { continue };
             let ready = waiting.reservations.iter().try_fold(true, |all, (plugin, reservation)| match reservation.is_ready(&self.cache) {
-                Ok(false) if deadline <= now => Err((*plugin, format!("timed out after {} seconds", PRE_BIND_TIMEOUT.as_secs()))),
+                Ok(false) if deadline <= now => Err((*plugin, format!("timed out after {} seconds", waiting.timeout().as_secs()))),
                 Ok(ready) => Ok(all && ready),
                 Err(error) => Err((*plugin, error)),
             });
@@ -202,6 +214,7 @@ impl Scheduler {
     fn cancel_pre_bind(&mut self, key: &Key, now: Instant) {
         if self.unreserve(key).is_some() {
             self.queue.on_event(&ClusterEvent::VolumeAvailable, now);
+            self.queue.on_event(&ClusterEvent::DevicesAvailable, now);
         }
     }
 

@@ -70,6 +70,10 @@ impl Driver {
             "CSIDriver" => Update::CsiDriver(Delta { deleted, ..delta(object) }),
             "CSIStorageCapacity" => Update::StorageCapacity(Delta { deleted, ..delta(object) }),
             "VolumeAttachment" => Update::Attachment(Delta { deleted, ..delta(object) }),
+            "DeviceClass" => Update::DeviceClass(Delta { deleted, ..delta(object) }),
+            "ResourceSlice" => Update::ResourceSlice(Delta { deleted, ..delta(object) }),
+            "ResourceClaim" => Update::ResourceClaim(Delta { deleted, ..delta(object) }),
+            "DeviceTaintRule" => Update::DeviceTaintRule(Delta { deleted, ..delta(object) }),
             kind => panic!("unexpected kind {kind}"),
         };
         self.scheduler.apply(update, self.now);
@@ -95,7 +99,7 @@ impl Driver {
                     (format!("preempt {} on {}", victims.join(", "), preemption.node), Outcome::Unschedulable)
                 }
                 Action::ReportUnschedulable { message, .. } => (message, Outcome::Unschedulable),
-                Action::ReportError { message } => (message, Outcome::Failed),
+                Action::ReportError { message } | Action::Release { message, .. } => (message, Outcome::Failed),
             };
             lines.push(format!("{}: {line}", pod.key.name));
             self.scheduler.finish(&pod, outcome, self.now);

@@ -14,6 +14,11 @@ pub(crate) struct Delta<K> {
     pub(crate) deleted: bool,
 }
 
+/// The resource version as a number, by which the versions of one object can be ordered.
+pub(crate) fn version_of(object: &impl Resource) -> u64 {
+    object.meta().resource_version.as_deref().and_then(|version| version.parse().ok()).unwrap_or(0)
+}
+
 /// The objects of one kind.
 #[derive(Clone, Default)]
 pub(crate) struct Store<K>(BTreeMap<Key, Arc<K>>);

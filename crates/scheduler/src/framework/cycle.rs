@@ -69,7 +69,9 @@ fn feasible_nodes<'a>(
     let nodes = cache.nodes().skip(start).chain(cache.nodes().take(start));
     let passes = |node: &&NodeInfo| filters.filter(node).map_err(|(plugin, why)| error.record(node.name(), plugin, why)).is_ok();
     let feasible: Vec<&NodeInfo> = nodes.filter(passes).take(nodes_to_find(cache.node_count())).collect();
-    if feasible.is_empty() { Err(error.into()) } else { Ok(feasible) }
+    error.filter_error =
+        filters.0.iter().find_map(|(plugin, filter)| Some(format!("running {plugin:?} filter plugin: {}", filter.error()?)));
+    if feasible.is_empty() || error.filter_error.is_some() { Err(error.into()) } else { Ok(feasible) }
 }
 
 /// Upstream's adaptive `percentageOfNodesToScore`.

@@ -27,6 +27,11 @@ pub(crate) enum ClusterEvent {
     StorageCapacity,
     /// The drivers in a CSINode changed, or a VolumeAttachment was deleted.
     VolumeLimits,
+    /// This ResourceClaim was created, or its status changed.
+    ResourceClaim(Key),
+    /// A ResourceSlice or a DeviceTaintRule changed, or devices were freed.
+    DevicesAvailable,
+    DeviceClass,
 }
 
 /// When to try a rejected pod again after an event.

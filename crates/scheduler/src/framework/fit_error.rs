@@ -36,6 +36,8 @@ pub(crate) struct FitError {
     pub(crate) plugins: BTreeSet<&'static str>,
     /// The message of PostFilter, which is appended.
     pub(crate) post_filter: Option<String>,
+    /// See [`super::Filter::error`]. It takes the place of all reasons.
+    pub(crate) filter_error: Option<String>,
 }
 
 impl FitError {
@@ -63,6 +65,9 @@ impl FitError {
 
 impl fmt::Display for FitError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(error) = &self.filter_error {
+            return f.write_str(error);
+        }
         if self.node_count == 0 {
             return f.write_str("no nodes available to schedule pods");
         }

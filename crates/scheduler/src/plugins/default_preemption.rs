@@ -30,9 +30,6 @@ impl Plugin for DefaultPreemption {
         let spec = pod.pod.spec.as_ref()?;
         Some(if spec.preemption_policy.as_deref() == Some("Never") {
             PostFilterResult::Unschedulable(not_eligible("preemptionPolicy=Never"))
-        } else if spec.resource_claims.as_ref().is_some_and(|claims| !claims.is_empty()) {
-            // The pod cannot get its devices, so its victims would be deleted for nothing.
-            PostFilterResult::Unschedulable(not_eligible("resourceClaims, which this scheduler does not allocate"))
         } else if has_terminating_victims(pod, cache, error) {
             PostFilterResult::Wait(not_eligible("a terminating pod on the nominated node"))
         } else {

@@ -14,11 +14,11 @@ impl Plugin for NodeResourcesFit {
     }
 
     fn requeues_on(&self, event: &ClusterEvent) -> bool {
-        matches!(event, ClusterEvent::NodeAllocatable | ClusterEvent::PodRemoved | ClusterEvent::PodResized)
+        matches!(event, ClusterEvent::NodeAllocatable | ClusterEvent::PodRemoved | ClusterEvent::PodResized | ClusterEvent::DeviceClass)
     }
 
-    fn pre_filter<'a>(&self, pod: &'a PodInfo, _: &'a Cache) -> PreFilterResult<'a> {
-        filter_with(|info| fits(pod, info))
+    fn pre_filter<'a>(&self, pod: &'a PodInfo, cache: &'a Cache) -> PreFilterResult<'a> {
+        filter_with(|info| fits(pod, info, cache))
     }
 
     fn pre_score<'a>(&self, pod: &'a PodInfo, _: &'a Cache, _: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
@@ -39,7 +39,7 @@ impl Plugin for NodeResourcesBalancedAllocation {
     }
 }
 
-fn fits(pod: &PodInfo, info: &NodeInfo) -> Result<(), Rejection> {
+fn fits(pod: &PodInfo, info: &NodeInfo, cache: &Cache) -> Result<(), Rejection> {
     let mut rejection = Rejection { reasons: Vec::new(), resolvable: true };
     if i64::try_from(info.pods.len()).unwrap_or(i64::MAX) >= info.allowed_pods {
         rejection.reasons.push("Too many pods".into());
@@ -56,7 +56,10 @@ fn fits(pod: &PodInfo, info: &NodeInfo) -> Result<(), Rejection> {
     compare("ephemeral-storage", requests.ephemeral, allocatable.ephemeral, requested.ephemeral);
     for (name, request) in &requests.others {
         let amount = |resources: &Resources| resources.others.get(name).copied().unwrap_or(0);
-        compare(name, *request, amount(allocatable), amount(requested));
+        // DynamicResources provides a resource from a DeviceClass on nodes that have none of it.
+        if amount(allocatable) > 0 || cache.devices.class_for_resource(name).is_none() {
+            compare(name, *request, amount(allocatable), amount(requested));
+        }
     }
     rejection.reasons.is_empty().ok_or(rejection)
 }

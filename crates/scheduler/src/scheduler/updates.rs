@@ -6,6 +6,7 @@ use std::time::Instant;
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
 use kube::ResourceExt;
 use tricorn_client::Key;
@@ -27,6 +28,10 @@ pub(crate) enum Update {
     CsiDriver(Delta<CSIDriver>),
     StorageCapacity(Delta<CSIStorageCapacity>),
     Attachment(Delta<VolumeAttachment>),
+    DeviceClass(Delta<DeviceClass>),
+    ResourceSlice(Delta<ResourceSlice>),
+    ResourceClaim(Delta<ResourceClaim>),
+    DeviceTaintRule(Delta<DeviceTaintRule>),
     Budget(Delta<PodDisruptionBudget>),
     Service(Delta<Service>),
     ReplicaSet(Delta<ReplicaSet>),
@@ -77,6 +82,20 @@ impl Scheduler {
                     self.queue.on_event(&ClusterEvent::VolumeLimits, now);
                 }
             }
+            Update::DeviceClass(delta) => {
+                self.cache.devices.apply_class(&delta);
+                self.queue.on_event(&ClusterEvent::DeviceClass, now);
+            }
+            Update::ResourceSlice(delta) => {
+                self.cache.devices.pools.apply(&delta);
+                self.queue.on_event(&ClusterEvent::DevicesAvailable, now);
+            }
+            Update::ResourceClaim(delta) => self.update_resource_claim(&delta, now),
+            Update::DeviceTaintRule(delta) => {
+                if self.cache.devices.taint_rules.apply(&delta).is_some_and(|old| delta.deleted || old.spec != delta.object.spec) {
+                    self.queue.on_event(&ClusterEvent::DevicesAvailable, now);
+                }
+            }
             Update::Budget(delta) => drop(self.cache.budgets.apply(&delta)),
             Update::Service(delta) => drop(self.cache.services.apply(&delta)),
             Update::ReplicaSet(delta) => drop(self.cache.replica_sets.apply(&delta)),
@@ -91,6 +110,19 @@ impl Scheduler {
         if !deleted || matches!(event, ClusterEvent::Claim(_)) {
             self.queue.on_event(&event, now);
         }
+    }
+
+    fn update_resource_claim(&mut self, delta: &Delta<ResourceClaim>, now: Instant) {
+        let (claim, key) = (delta.object.as_ref(), Key::of(delta.object.as_ref()));
+        let claims = &mut self.cache.devices.claims;
+        let is_news = claims.get(&key).is_none_or(|old| old.metadata.uid != claim.metadata.uid || old.status != claim.status);
+        if claims.apply(delta) {
+            self.queue.on_event(&ClusterEvent::DevicesAvailable, now);
+        }
+        if is_news && !delta.deleted {
+            self.queue.on_event(&ClusterEvent::ResourceClaim(key), now);
+        }
+        self.next_pre_bind_check = Some(now);
     }
 
     fn update_node(&mut self, Delta { object: node, deleted }: Delta<Node>, now: Instant) {

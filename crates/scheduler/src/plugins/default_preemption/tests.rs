@@ -21,7 +21,7 @@ fn outcome(incoming: &Value, cluster: &Cache) -> Result<(String, Vec<String>), S
     let error = select_node(PLUGINS, &incoming, cluster, TieBreak::default()).unwrap_err();
     match DefaultPreemption.post_filter(&incoming, cluster, &error).unwrap() {
         PostFilterResult::Preempt(found) => Ok((found.node, found.victims.iter().map(|victim| victim.key.name.clone()).collect())),
-        PostFilterResult::Wait(reason) | PostFilterResult::Unschedulable(reason) => Err(reason),
+        PostFilterResult::Wait(reason) | PostFilterResult::Unschedulable(reason) | PostFilterResult::Release { reason, .. } => Err(reason),
     }
 }
 
@@ -55,9 +55,7 @@ fn a_budget_moves_preemption_to_other_pods_and_nodes() {
 #[test]
 fn some_pods_are_not_eligible() {
     let full = cluster(&[("a", "w1", 1, "4"), ("b", "w2", 1, "4")]);
-    for (field, value) in [("/spec/preemptionPolicy", json!("Never")), ("/spec/resourceClaims", json!([{"name": "gpu"}]))] {
-        assert!(outcome(&with(pod("p", 5, "1"), field, value), &full).unwrap_err().contains("not eligible"), "{field}");
-    }
+    assert!(outcome(&with(pod("p", 5, "1"), "/spec/preemptionPolicy", json!("Never")), &full).unwrap_err().contains("not eligible"));
 }
 
 #[test]
