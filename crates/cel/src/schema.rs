@@ -12,6 +12,8 @@ const MAX_REQUEST_BYTES: u64 = 3 * 1024 * 1024;
 /// What is left of a request inside a pair of quotes or brackets.
 const MAX_CONTENT_BYTES: u64 = MAX_REQUEST_BYTES - 2;
 const MAX_BYTES_PER_CHARACTER: u64 = 4;
+/// The most characters in `metadata.name`.
+const MAX_NAME_LENGTH: u64 = 253;
 
 /// An OpenAPI v3 schema, as far as CEL is concerned.
 #[derive(Debug)]
@@ -68,7 +70,12 @@ impl Schema {
             .map(|properties| properties.iter().map(|(name, property)| (name.clone(), nested(property))).collect());
         if (resource_root || schema["x-kubernetes-embedded-resource"] == true) && !declares_resource_fields(schema) {
             let string = json!({"type": "string"});
-            let metadata = json!({"type": "object", "properties": {"name": string, "generateName": string}});
+            let name = |field: &str, limit: u64| {
+                let declared = schema["properties"]["metadata"]["properties"][field]["maxLength"].as_u64();
+                json!({"type": "string", "maxLength": declared.map_or(limit, |declared| declared.min(limit))})
+            };
+            let names = json!({"name": name("name", MAX_NAME_LENGTH), "generateName": name("generateName", MAX_NAME_LENGTH - 1)});
+            let metadata = json!({"type": "object", "properties": names});
             let fields = [("apiVersion", &string), ("kind", &string), ("metadata", &metadata)];
             properties.get_or_insert_default().extend(fields.map(|(name, field)| (name.to_owned(), nested(field))));
         }

@@ -55,11 +55,18 @@ fn json_without_a_schema_is_read_as_it_is() {
 }
 
 #[test]
+fn a_set_differs_from_a_list_that_repeats_one_of_its_items() {
+    let schema = Schema::from_openapi(&json!({"type": "array", "items": {"type": "string"}, "x-kubernetes-list-type": "set"}), false);
+    assert!(describe("self == ['b', 'a'] && self != ['a', 'a']", &schema, &json!(["a", "b"])).ends_with(": true"));
+}
+
+#[test]
 fn data_that_does_not_fit_its_schema_fails_when_it_is_read() {
     let schema = Schema::from_openapi(&json!({"type": "object", "properties": {"a": {"type": "integer"}, "b": {"type": "integer"}}}), true);
     let object = json!({"a": "x", "b": 1, "kind": "Thing", "metadata": {"name": "n", "labels": {}}});
     assert!(describe("self.a", &schema, &object).ends_with("error: invalid data, expected int, got string"));
     assert!(describe("self.kind + self.metadata.name + string(self.b)", &schema, &object).ends_with(": Thingn1"));
+    assert_eq!(schema.property("metadata").unwrap().property("name").unwrap().max_size(), 253 * 4);
     assert!(describe("self.metadata.labels", &schema, &object).contains("undefined field 'labels'"));
 }
 

@@ -128,6 +128,7 @@ impl<'a> List<'a> {
             return Ok(false);
         }
         let keyed = (*self.list_type() != ListType::Atomic).then(|| Keyed::new(self)).transpose()?;
+        let mut matched = vec![false; if keyed.is_some() { self.len() } else { 0 }];
         for (position, theirs) in other.iter().enumerate() {
             let theirs = theirs?;
             let position = match &keyed {
@@ -138,8 +139,13 @@ impl<'a> List<'a> {
             if !self.get(position)?.equals_as_element(&theirs, self.has_schema())? {
                 return Ok(false);
             }
+            if let Some(matched) = matched.get_mut(position) {
+                *matched = true;
+            }
         }
-        Ok(true)
+        // If the other list has an item twice, it may lack one of ours.
+        let Some(keyed) = keyed else { return Ok(true) };
+        keyed.keys.iter().try_fold(true, |all, key| Ok(all && keyed.position(key)?.is_some_and(|position| matched[position])))
     }
 
     /// The result of `self + other`. A set gains only new items, and a map list replaces the items that have the same keys.
