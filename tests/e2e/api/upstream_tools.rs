@@ -34,6 +34,11 @@ async fn kube_apiserver_runs_on_our_store_and_survives_a_leader_loss() {
     });
     assert_eq!(within("the watch delivers all events", TIMEOUT, added.try_collect::<Vec<_>>()).await.unwrap(), names);
 
+    // From 1.37 on, it fills its caches through RangeStream unless the store lacks that.
+    let metrics = client.request_text(http::Request::get("/metrics").body(Vec::new()).unwrap()).await.unwrap();
+    let minor: u32 = client.apiserver_version().await.unwrap().minor.trim_end_matches('+').parse().unwrap();
+    assert_eq!(metrics.contains(r#"operation="listStream""#), minor >= 37);
+
     members.kill(members.leader().await).await;
     let event = serde_json::json!({"metadata": {"generateName": "brief-"}, "involvedObject": {"namespace": "default"}});
     let events: Api<k8s_openapi::api::core::v1::Event> = Api::default_namespaced(client);
