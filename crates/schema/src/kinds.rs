@@ -116,7 +116,7 @@ fn update_errors(group: &str, kind: &str, new: &Value, old: &Value, subresource:
         ("", "Pod", None) => pod::validate_update(&field, &previous, &mut errors),
         ("discovery.k8s.io", "EndpointSlice", None) => endpoints::validate_slice_update(&field, &previous, &mut errors),
         // These kinds are almost immutable, and their mutable fields need no validation.
-        ("scheduling.k8s.io", "PriorityClass", None) | ("networking.k8s.io", "ServiceCIDR", None) => {
+        ("scheduling.k8s.io", "PriorityClass", None) | ("networking.k8s.io", "ServiceCIDR", None) | ("resource.k8s.io", "ResourceClaim", None) => {
             validate_transition(group, kind, &field, &previous, &mut errors);
         }
         _ => {
@@ -151,6 +151,7 @@ fn validate_subresource(
             certificates::validate_update(object, old_object, Some(subresource_name), errors)
         }
         ("resource.k8s.io", "ResourceClaim", "status") => devices::validate_status(object, old_object, errors),
+        ("resource.k8s.io", "DeviceTaintRule", "status") => devices::validate_rule_status(object, errors),
         ("batch", "Job", "status") => job::validate_status(object, old_object, errors),
         ("flowcontrol.apiserver.k8s.io", _, "status") => flow_control::validate_status(object, errors),
         ("autoscaling" | "policy", _, "status") => {

@@ -1,5 +1,6 @@
 //! Resource quota usage of objects. Quota admission and the quota controller share this code, so they always agree.
 
+mod devices;
 mod qos;
 mod resource_list;
 mod scope;
@@ -7,6 +8,7 @@ mod scope;
 use serde_json::Value;
 use tricorn_meta::{Quantity, Timestamp, json};
 
+pub use devices::{EXTENDED_CLAIM_ANNOTATION, extended_resource_usage, is_extended_quota_name};
 pub use qos::qos_class;
 pub use resource_list::{ResourceList, add, containers_total, parse_resource_list, pod_total};
 pub use scope::matches_scopes;
@@ -35,6 +37,7 @@ pub fn resource_for_quota_name(name: &str) -> Option<(&str, &str)> {
     match name {
         "services.nodeports" | "services.loadbalancers" => Some(("", "services")),
         "requests.storage" => Some(("", "persistentvolumeclaims")),
+        _ if name.ends_with(devices::CLASS_SUFFIX) => Some(("resource.k8s.io", "resourceclaims")),
         _ if name.contains(STORAGE_CLASS_INFIX) => Some(("", "persistentvolumeclaims")),
         _ if is_compute(requested.unwrap_or(name))
             || name.strip_prefix("limits.").is_some_and(|limit| COMPUTE_RESOURCES.contains(&limit)) =>
@@ -46,14 +49,9 @@ pub fn resource_for_quota_name(name: &str) -> Option<(&str, &str)> {
     }
 }
 
-/// Whether quotas only count objects of this resource, so that their content is not needed.
-pub fn is_count_only(group: &str, plural: &str) -> bool {
-    !(group.is_empty() && matches!(plural, "pods" | "services" | "persistentvolumeclaims"))
-}
-
 /// Whether `name` is an extended resource: one with a domain other than `kubernetes.io`, or a device class.
 fn is_extended(name: &str) -> bool {
-    name.contains('/') && !name.contains("kubernetes.io/") || name.starts_with("deviceclass.resource.kubernetes.io/")
+    name.contains('/') && !name.contains("kubernetes.io/") || name.starts_with(devices::CLASS_PREFIX)
 }
 
 fn count_quantity(number: usize) -> Quantity {
@@ -78,6 +76,7 @@ pub fn usage(group: &str, plural: &str, object: &Value, now: Option<Timestamp>) 
         }
         ("", "services") => add_service_usage(object, &mut usage),
         ("", "persistentvolumeclaims") => add_claim_usage(object, &mut usage),
+        ("resource.k8s.io", "resourceclaims") => usage.extend(devices::class_usage(object)),
         _ => {}
     }
     if group.is_empty() && plural != "pods" && LEGACY_COUNT_NAMES.contains(&plural) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::timeout;
-use tricorn_meta::{Quantity, Status};
+use tricorn_meta::{Quantity, Status, json};
 use tricorn_schema::usage::{self, ResourceList, parse_resource_list};
 
 use crate::{AdmissionAttributes, ClusterReader, Operation};
@@ -78,7 +78,10 @@ impl ResourceQuota {
         if !listed.items.iter().any(|quota| matches_scope(quota, request)) {
             return Ok(no_charges);
         }
-        let (total, delta) = requested_usage(request);
+        let (mut total, delta) = requested_usage(request);
+        if request.is("resource.k8s.io", "resourceclaims", "") {
+            total.extend(Box::pin(extended_resource_usage(request, cluster)).await?);
+        }
         let requested = |quota: &Value| if was_in_scope(quota, request) { &delta } else { &total };
         // A request that is charged nothing does not wait for the lock.
         let costs = |quota: &Value| !matches!(check(request, quota, requested(quota)), Ok(None)) || is_pending(quota, requested(quota));
@@ -139,6 +142,22 @@ fn requested_usage(request: &AdmissionAttributes<'_>) -> (ResourceList, Resource
         delta.insert(name, now - before);
     }
     (total, delta)
+}
+
+/// What a new ResourceClaim adds to the extended resources of its device classes.
+async fn extended_resource_usage(request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<ResourceList, Status> {
+    let claim = request.new_object();
+    let classes = cluster.list("resource.k8s.io", "deviceclasses", "").await?.items;
+    let (mut claims, mut pods) = (Vec::new(), Vec::new());
+    if claim["metadata"]["annotations"][usage::EXTENDED_CLAIM_ANNOTATION] == "true" {
+        claims.extend(cluster.list("resource.k8s.io", "resourceclaims", request.namespace).await?.items);
+        let mut owners = json::list(claim, "metadata.ownerReferences").iter();
+        if let Some(owner) = owners.find(|owner| json::flag(owner, "controller")) {
+            pods.extend(cluster.get_fresh("", "pods", request.namespace, json::text(owner, "name")).await?);
+        }
+    }
+    let [classes, claims, pods] = [&classes[..], &claims, &pods].map(|objects| objects.iter().map(Arc::as_ref));
+    Ok(usage::extended_resource_usage(claim, classes, claims, pods))
 }
 
 /// Charges one quota. The cached quota is enough to accept a request: if it is stale, the transaction fails and the request is charged again.
@@ -203,7 +222,7 @@ fn check(request: &AdmissionAttributes<'_>, quota: &Value, requested: &ResourceL
         return Err(request.forbidden(why));
     }
     let mut charged = quota.clone();
-    tricorn_meta::json::set(&mut charged, "status.used", Value::Object(new_used));
+    json::set(&mut charged, "status.used", Value::Object(new_used));
     Ok(Some(charged))
 }
 

@@ -2,6 +2,7 @@
 //! reference.
 
 mod chain;
+mod claim_status;
 mod config;
 mod review;
 mod webhook;

@@ -254,6 +254,7 @@ impl WritePipeline {
         let mut errors = handler.run_validation(validate).await;
         handler.check_rules(context, &new, stored, &mut errors).await;
         errors.extend(self.admission.check_admin_access(target, stored, &new).await?);
+        errors.extend(self.authorization.check_claim_status(context, stored, &new).await?);
         if errors.is_empty() {
             errors.extend(check_param_access(&self.storage, &self.admission, &context.user, target, stored, &new).await);
         }

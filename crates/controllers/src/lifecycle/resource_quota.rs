@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Service};
+use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim};
+use kube::ResourceExt;
 use kube::api::{ListParams, VersionMatch};
 use serde_json::Value;
 use tricorn_client::{Change, Clock, Informer, Key, Kind, Next, Objects, Queue, RequestError};
@@ -31,6 +33,8 @@ struct Controller {
     pods: Informer<Pod>,
     services: Informer<Service>,
     claims: Informer<PersistentVolumeClaim>,
+    resource_claims: Informer<ResourceClaim>,
+    device_classes: Informer<DeviceClass>,
     counter: ObjectCounter,
     objects: Objects,
     clock: Clock,
@@ -46,6 +50,8 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
             queue.add(Key::of(change.latest().as_ref()));
         }
     });
+    let (device_classes, all_quotas) = (builder.reads::<DeviceClass>(), quotas.clone());
+    builder.on_change(&device_classes, move |_, queue| enqueue(queue, &all_quotas.all()));
     let this = Controller {
         pods: watch_usage(&mut builder, &quotas, |old: &Pod, new| {
             let has_ended = pods::is_terminal(old) != pods::is_terminal(new) || pods::is_deleting(old) != pods::is_deleting(new);
@@ -53,6 +59,8 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
         }),
         services: watch_usage(&mut builder, &quotas, |old: &Service, new| old.spec != new.spec),
         claims: watch_usage(&mut builder, &quotas, |old: &PersistentVolumeClaim, new| old.spec != new.spec || old.status != new.status),
+        resource_claims: watch_usage(&mut builder, &quotas, |old: &ResourceClaim, new| old.annotations() != new.annotations()),
+        device_classes,
         counter: ObjectCounter::new(context.clone(), quotas.clone(), builder.queue()),
         quotas,
         objects: context.objects(),
@@ -87,6 +95,10 @@ fn enqueue(queue: &Queue<Key>, quotas: &[Arc<ResourceQuota>]) {
     for quota in quotas {
         queue.add_after(Key::of(quota.as_ref()), BATCH_DELAY);
     }
+}
+
+fn to_json<K: Kind>(object: &K) -> Value {
+    serde_json::to_value(object).unwrap_or(Value::Null)
 }
 
 fn not_older_than(version: &str) -> ListParams {
@@ -132,18 +144,25 @@ impl Controller {
                 ("", "pods") => self.read(&self.pods, namespace, version).await?,
                 ("", "services") => self.read(&self.services, namespace, version).await?,
                 ("", "persistentvolumeclaims") => self.read(&self.claims, namespace, version).await?,
+                plan::RESOURCE_CLAIMS => self.read(&self.resource_claims, namespace, version).await?,
                 _ => self.counter.count(group, plural, namespace, version).await?.map_or(Inventory::Unknown, Inventory::Number),
             };
             inventory.insert((group, plural), objects);
+        }
+        if plan::limits_extended_resources(quota) {
+            let classes = match version {
+                Some(version) => self.objects.list::<DeviceClass>(None, &not_older_than(version)).await?.items.iter().map(to_json).collect(),
+                None => self.device_classes.all().iter().map(|class| to_json(&**class)).collect(),
+            };
+            inventory.insert(plan::DEVICE_CLASSES, Inventory::DeviceClasses(classes));
         }
         Ok(inventory)
     }
 
     async fn read<K: Kind>(&self, informer: &Informer<K>, namespace: &str, version: Option<&str>) -> Result<Inventory, RequestError> {
-        let json = |object: &K| serde_json::to_value(object).unwrap_or(Value::Null);
         Ok(Inventory::Objects(match version {
-            Some(version) => self.objects.list::<K>(Some(namespace), &not_older_than(version)).await?.items.iter().map(json).collect(),
-            None => informer.in_namespace(namespace).iter().map(|object| json(object)).collect(),
+            Some(version) => self.objects.list::<K>(Some(namespace), &not_older_than(version)).await?.items.iter().map(to_json).collect(),
+            None => informer.in_namespace(namespace).iter().map(|object| to_json(&**object)).collect(),
         }))
     }
 }

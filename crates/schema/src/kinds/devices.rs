@@ -1,20 +1,23 @@
-//! Validation for dynamic resource allocation: ResourceClaims, their templates, DeviceClasses and ResourceSlices.
+//! Validation for dynamic resource allocation: ResourceClaims, their templates, DeviceClasses, ResourceSlices and DeviceTaintRules.
 
 mod slice;
 mod status;
+mod taint_rule;
 
 pub(super) use slice::set_taint_times;
+pub(super) use taint_rule::{set_rule_time, validate_rule_status};
 
 use std::collections::HashSet;
 
 use serde_json::Value;
+use tricorn_cel::DeviceSelector;
 use tricorn_meta::{FieldError, FieldPath, names};
 
 use super::pod::resources::is_extended;
 use super::volume;
 use crate::validation::{ErrorList, Field, metadata};
 
-pub(super) use status::validate_status;
+pub(super) use status::{drop_deallocated_devices, validate_status};
 
 const REQUESTS_MAX: usize = 32;
 const CHOICES_MAX: usize = 8;
@@ -64,6 +67,7 @@ pub(super) fn validate(kind: &str, object: &Field<'_>, errors: &mut ErrorList) {
             }
         }
         "ResourceSlice" => slice::validate_spec(&object.get("spec"), errors),
+        "DeviceTaintRule" => taint_rule::validate_spec(&object.get("spec"), errors),
         _ => {}
     }
 }
@@ -191,10 +195,21 @@ fn validate_reference(name: &Field<'_>, known: &[String], errors: &mut ErrorList
 fn validate_selectors(list: &Field<'_>, errors: &mut ErrorList) {
     for cel in bounded_items(list, SELECTORS_MAX, errors).iter().map(|selector| selector.get("cel")) {
         if cel.is_set() {
-            cel.get("expression").check_max_bytes(EXPRESSION_MAX_BYTES, errors);
+            validate_expression(&cel.get("expression"), errors);
         } else {
             cel.required("", errors);
         }
+    }
+}
+
+fn validate_expression(expression: &Field<'_>, errors: &mut ErrorList) {
+    if expression.text().len() > EXPRESSION_MAX_BYTES {
+        return expression.check_max_bytes(EXPRESSION_MAX_BYTES, errors);
+    }
+    match DeviceSelector::compile(expression.text()) {
+        Ok(selector) if selector.max_cost() > DeviceSelector::MAX_COST => expression.forbidden("too complex, exceeds cost limit", errors),
+        Ok(_) => {}
+        Err(error) => expression.invalid_with_value(expression.text(), error.to_string(), errors),
     }
 }
 

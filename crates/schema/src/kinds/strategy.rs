@@ -127,6 +127,7 @@ pub fn prepare_for_update(group: &str, kind: &str, new: &mut Value, old: &Value,
         ("apps", "DaemonSet", _) => workload::update_template_generation(new, Some(old)),
         ("", "Namespace", None) => keep(new, old, &["spec", "status"]),
         ("", "Pod", Some("status")) => pod::prepare_status(new, old),
+        ("resource.k8s.io", "ResourceClaim", Some("status")) => devices::drop_deallocated_devices(new, old),
         ("certificates.k8s.io", "CertificateSigningRequest", None) => keep(new, old, &["spec"]),
         ("certificates.k8s.io", "CertificateSigningRequest", Some("status")) => certificates::keep_approval(new, old),
         ("apiextensions.k8s.io", _, None) => crd::prepare(new),
@@ -142,6 +143,7 @@ pub fn set_timestamps(group: &str, kind: &str, new: &mut Value, old: &Value, sub
         ("certificates.k8s.io", "CertificateSigningRequest", "status" | "approval") => certificates::set_condition_times(new, old, now),
         ("", "PersistentVolume", "" | "status") => volume::persistent::set_phase_transition_time(new, old, now),
         ("resource.k8s.io", "ResourceSlice", "") => devices::set_taint_times(new, old, now),
+        ("resource.k8s.io", "DeviceTaintRule", "") => devices::set_rule_time(new, old, now),
         ("apiregistration.k8s.io", "APIService", "") if old.is_null() || !old["spec"]["service"].is_null() => {
             api_service::mark_local_available(new, now)
         }
@@ -244,7 +246,7 @@ fn metadata_kept_on_status_update(group: &str, kind: &str) -> &'static [&'static
         ("apiregistration.k8s.io" | "flowcontrol.apiserver.k8s.io" | "storagemigration.k8s.io", _)
         | ("admissionregistration.k8s.io", "ValidatingAdmissionPolicy")
         | ("networking.k8s.io", "ServiceCIDR")
-        | ("resource.k8s.io", "ResourceClaim")
+        | ("resource.k8s.io", "ResourceClaim" | "DeviceTaintRule")
         | ("storage.k8s.io", "VolumeAttachment") => &["labels", "annotations", "finalizers", "ownerReferences"],
         _ => &[],
     }

@@ -7,6 +7,7 @@ fn texts(errors: &[FieldError]) -> Vec<String> {
 }
 
 mod cluster;
+mod device_rules;
 mod error_size;
 mod extensions;
 mod networks;

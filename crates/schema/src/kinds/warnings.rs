@@ -88,6 +88,11 @@ pub fn warnings(group: &str, kind: &str, new: &Value, old: Option<&Value>) -> Ve
                 .filter_map(|(key, _)| pods::label_deprecation(key))
                 .for_each(|message| add_warning(&labels.path, message, &mut warnings));
         }
+        ("resource.k8s.io", "ResourceSlice") if object.at("spec.driver").text().contains(char::is_uppercase) => {
+            let driver = object.at("spec.driver");
+            let message = format!("driver names should be lowercase; {:?} contains uppercase characters", driver.text());
+            add_warning(&driver.path, &message, &mut warnings);
+        }
         ("storage.k8s.io", "StorageClass") => {
             let terms = object.get("allowedTopologies").items().flat_map(|term| term.get("matchLabelExpressions").items());
             let keys = terms.map(|term| term.get("key"));

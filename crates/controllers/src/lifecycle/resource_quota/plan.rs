@@ -6,7 +6,10 @@ use k8s_openapi::api::core::v1::{ResourceQuota, ResourceQuotaStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use serde_json::Value;
 use tricorn_meta::{Quantity, Timestamp};
-use tricorn_schema::usage::{ResourceList, add, grace_period_end, matches_scopes, resource_for_quota_name, usage};
+use tricorn_schema::usage::{ResourceList, add, extended_resource_usage, grace_period_end, is_extended_quota_name, matches_scopes, resource_for_quota_name, usage};
+
+pub(super) const RESOURCE_CLAIMS: (&str, &str) = ("resource.k8s.io", "resourceclaims");
+pub(super) const DEVICE_CLASSES: (&str, &str) = ("resource.k8s.io", "deviceclasses");
 
 /// The objects of one resource in the quota's namespace.
 pub(super) enum Inventory {
@@ -14,6 +17,8 @@ pub(super) enum Inventory {
     Objects(Vec<Value>),
     /// Their number, where only that is limited.
     Number(usize),
+    /// The cluster's DeviceClasses. They are not counted, but say which extended resources a ResourceClaim uses.
+    DeviceClasses(Vec<Value>),
     /// The resource is not served, or could not be listed yet.
     Unknown,
 }
@@ -31,9 +36,14 @@ pub(super) struct Recount {
 pub(super) fn resources(quota: &ResourceQuota) -> Vec<(&str, &str)> {
     let hard = quota.spec.iter().flat_map(|spec| spec.hard.iter().flatten());
     let mut all: Vec<_> = hard.filter_map(|(name, _)| resource_for_quota_name(name)).collect();
+    all.extend(limits_extended_resources(quota).then_some(RESOURCE_CLAIMS));
     all.sort_unstable();
     all.dedup();
     all
+}
+
+pub(super) fn limits_extended_resources(quota: &ResourceQuota) -> bool {
+    quota.spec.iter().flat_map(|spec| spec.hard.iter().flatten()).any(|(name, _)| is_extended_quota_name(name))
 }
 
 /// Computes the usage. An unknown resource keeps its previous amount, and one that is no longer limited is dropped.
@@ -43,6 +53,10 @@ pub(super) fn recount(quota: &ResourceQuota, inventory: &BTreeMap<(&str, &str), 
     let as_json = serde_json::to_value(quota).unwrap_or_default();
     let mut sums = ResourceList::new();
     let mut next = None;
+    let objects_of = |resource: (&'static str, &'static str)| match inventory.get(&resource) {
+        Some(Inventory::Objects(objects)) => objects.as_slice(),
+        _ => &[],
+    };
     for ((group, plural), inventory) in inventory {
         match inventory {
             Inventory::Objects(objects) => {
@@ -50,6 +64,12 @@ pub(super) fn recount(quota: &ResourceQuota, inventory: &BTreeMap<(&str, &str), 
                     add(&mut sums, &usage(group, plural, object, Some(now)));
                     let ends = grace_period_end(object).filter(|at| (*group, *plural) == ("", "pods") && *at >= now);
                     next = [next, ends].into_iter().flatten().min();
+                }
+            }
+            Inventory::DeviceClasses(classes) => {
+                let (claims, pods) = (objects_of(RESOURCE_CLAIMS), objects_of(("", "pods")));
+                for claim in claims.iter().filter(|claim| matches_scopes(&as_json, RESOURCE_CLAIMS.0, RESOURCE_CLAIMS.1, claim)) {
+                    add(&mut sums, &extended_resource_usage(claim, classes, claims, pods));
                 }
             }
             // A scoped quota matches only resources whose objects are read in full.
@@ -64,7 +84,7 @@ pub(super) fn recount(quota: &ResourceQuota, inventory: &BTreeMap<(&str, &str), 
     let is_known = |name: &str| {
         resource_for_quota_name(name)
             .and_then(|resource| inventory.get(&resource))
-            .is_some_and(|inventory| !matches!(inventory, Inventory::Unknown))
+            .is_some_and(|inventory| matches!(inventory, Inventory::Objects(_) | Inventory::Number(_)))
     };
     let mut used = BTreeMap::new();
     for name in hard.keys() {

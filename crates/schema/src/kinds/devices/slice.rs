@@ -182,7 +182,7 @@ fn validate_device(field: &Field<'_>, per_device: bool, errors: &mut ErrorList) 
     validate_binding_conditions(field, errors);
 }
 
-fn validate_taint(field: &Field<'_>, errors: &mut ErrorList) {
+pub(super) fn validate_taint(field: &Field<'_>, errors: &mut ErrorList) {
     field.get("key").check_format(names::qualified_name, errors);
     field.get("value").check_format_if_set(names::label_value, errors);
     field.get("effect").require_one_of(&EFFECTS, errors);
@@ -273,10 +273,19 @@ fn validate_policy_values(list: &Field<'_>, default: Quantity, capacity: Quantit
     for option in options.iter().filter(|option| amount(option) > capacity) {
         option.invalid_with_value(amount(option).to_string(), format!("option is larger than capacity value: {capacity}"), errors);
     }
-    validate_unique(&options, |option| amount(option).value().to_string(), errors);
+    validate_unique(&options, |option| value_key(amount(option)), errors);
     if !options.iter().any(|option| amount(option) == default) {
         list.invalid_with_value(default.to_string(), "default value is not valid according to the requestPolicy", errors);
     }
+}
+
+fn is_whole(amount: Quantity) -> bool {
+    amount == Quantity::from_integer(amount.value())
+}
+
+/// The same text for the different spellings of one amount.
+fn value_key(amount: Quantity) -> String {
+    if is_whole(amount) { amount.value().to_string() } else { amount.to_string() }
 }
 
 fn validate_policy_range(range: &Field<'_>, default: Quantity, capacity: Quantity, errors: &mut ErrorList) {
@@ -295,14 +304,30 @@ fn validate_policy_range(range: &Field<'_>, default: Quantity, capacity: Quantit
         reject_if(&high, max > capacity, max, format!("max is larger than capacity value: {capacity}"));
         reject_if(&high, default > max, default, format!("default is more than max: {max}"));
     }
-    let Some(step) = Quantity::from_json(by.value) else { return };
+    let step = Quantity::from_json(by.value);
+    let given = [("default", Some(default)), ("min", Some(min)), ("max", max), ("step", step)];
+    let given = || given.into_iter().filter_map(|(key, amount)| Some((key, amount?)));
+    // Steps are counted in whole units, or in thousandths if any amount has a fraction. Each amount must be exact in that unit.
+    let is_fractional = given().any(|(_, amount)| !is_whole(amount) && amount.value() < i64::MAX);
+    let units = |amount: Quantity| if is_fractional { amount.milli_value() } else { amount.value() };
+    let mut is_exact = true;
+    for (key, amount) in given().filter(|(_, amount)| is_fractional && *amount != Quantity::from_milli(amount.milli_value())) {
+        is_exact = false;
+        reject_if(&range.get(key), true, amount, "value cannot be represented as a milli value".to_owned());
+    }
+    let Some(step) = step.filter(|_| is_exact) else { return };
     if step <= Quantity::ZERO {
         return reject_if(&by, true, step, "must be greater than zero".to_owned());
     }
     let first = min + step;
     reject_if(&by, first > capacity, step, format!("one step {first} is larger than capacity value: {capacity}"));
-    for value in [Some(default), max].into_iter().flatten() {
-        let is_off = value.value().saturating_sub(min.value()) % step.value() != 0;
+    for (key, amount) in given().filter(|(_, amount)| !is_fractional && (amount.is_negative() || !is_whole(*amount))) {
+        is_exact = false;
+        let bound = if amount.is_negative() { "be greater than or equal to 0".to_owned() } else { format!("not be larger than {}", i64::MAX) };
+        reject_if(&range.get(key), true, amount, format!("must {bound}"));
+    }
+    for value in [Some(default), max].into_iter().flatten().filter(|_| is_exact) {
+        let is_off = units(value).saturating_sub(units(min)).checked_rem(units(step)) != Some(0);
         reject_if(&by, is_off, value, format!("value is not a multiple of a given step ({step}) from ({min})"));
     }
 }

@@ -1,5 +1,7 @@
 //! Validation of a ResourceClaim's status: its consumers, its allocation and the state of its devices.
 
+use serde_json::Value;
+use tricorn_meta::json::remove;
 use tricorn_meta::names;
 
 use super::{
@@ -23,7 +25,7 @@ pub(crate) fn validate_status(object: &Field<'_>, old_object: &Field<'_>, errors
     let consumers = bounded_items(&reserved, RESERVED_MAX, errors);
     consumers.iter().for_each(|consumer| consumer.require_fields(&["resource", "name", "uid"], errors));
     validate_unique(&consumers, |consumer| text_of(&consumer.get("uid")), errors);
-    let given: Vec<String> = allocation.at("devices.results").items().map(|result| device_id(&result)).collect();
+    let given = allocated_ids(object);
     let devices: Vec<Field<'_>> = status.get("devices").items().collect();
     devices.iter().for_each(|one| validate_device(one, &given, errors));
     validate_unique(&devices, device_id, errors);
@@ -40,6 +42,23 @@ pub(crate) fn validate_status(object: &Field<'_>, old_object: &Field<'_>, errors
     } else if allocation.is_set() {
         validate_allocation(&allocation, &request_names(&object.at("spec.devices")), errors);
     }
+}
+
+/// Removes the statuses of the devices that this update deallocates, which whoever deallocates need not know about.
+pub(crate) fn drop_deallocated_devices(claim: &mut Value, old: &Value) {
+    let (before, now) = (allocated_ids(&Field::root(old)), allocated_ids(&Field::root(claim)));
+    let Some(devices) = claim.pointer_mut("/status/devices").and_then(Value::as_array_mut) else { return };
+    devices.retain(|device| {
+        let id = device_id(&Field::root(device));
+        !before.contains(&id) || now.contains(&id)
+    });
+    if devices.is_empty() {
+        remove(claim, "status.devices");
+    }
+}
+
+fn allocated_ids(claim: &Field<'_>) -> Vec<String> {
+    claim.at("status.allocation.devices.results").items().map(|result| device_id(&result)).collect()
 }
 
 /// Identifies a device, or one share of it.
