@@ -13,6 +13,7 @@ mod lifecycle;
 mod network;
 mod node;
 mod policy;
+mod resource;
 mod storage;
 
 use futures::future::BoxFuture;
@@ -59,6 +60,7 @@ fn register(manager: &mut framework::Manager) {
     network::register(manager);
     node::register(manager);
     policy::register(manager);
+    resource::register(manager);
     storage::register(manager);
 }
 

@@ -19,7 +19,7 @@ const MODULE_ORDER: &[(&str, &str)] = &[
          aggregator discovery flowcontrol bootstrap metrics filters server",
     ),
     ("etcd-api", "error authn budget transport config services metrics http inspect server"),
-    ("controllers", "config framework apps auth autoscaling batch lifecycle network node policy storage"),
+    ("controllers", "config framework apps auth autoscaling batch lifecycle network node policy resource storage"),
     ("network", "error readiness kernel testing pods policy load_balancer"),
     (
         "cluster",

@@ -91,6 +91,15 @@ impl<Q: Clone + Eq + Hash + Debug + Display + Send + Sync + 'static> Builder<Q> 
         handler: impl Fn(&Change<K>, &Queue<Q>) + Send + Sync + 'static,
     ) {
         self.await_sync(informer);
+        self.on_change_if_served(informer, handler);
+    }
+
+    /// Like [`Builder::on_change`], but the controller does not wait for `informer`, whose resource the API server may not serve.
+    pub(crate) fn on_change_if_served<K: Resource + Send + Sync + 'static>(
+        &mut self,
+        informer: &Informer<K>,
+        handler: impl Fn(&Change<K>, &Queue<Q>) + Send + Sync + 'static,
+    ) {
         let (informer, queue) = (informer.clone(), self.queue());
         self.handlers.push(Box::new(move || informer.subscribe(move |change| handler(change, &queue))));
     }
