@@ -3,6 +3,7 @@
 mod admission;
 mod capacity;
 mod checkpoint;
+pub(crate) mod claims;
 mod devices;
 mod fit;
 mod ledger;
@@ -22,6 +23,7 @@ use std::time::Instant;
 pub use capacity::Reserved;
 use capacity::{Capacity, HUGE_PAGES_DIRECTORY, HugePages};
 use checkpoint::Checkpoints;
+use claims::Claims;
 use devices::Devices;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -36,6 +38,7 @@ use crate::config::KubeletConfig;
 use crate::context::{Context, Machine};
 use crate::error::Result;
 use crate::pod::observed::Waiting;
+use crate::pod::resources::containers;
 
 /// Amounts by resource name: millicores for CPU, and otherwise bytes or a count.
 type Amounts = BTreeMap<String, i64>;
@@ -72,6 +75,8 @@ pub(crate) struct ResourceManager {
     /// Sent when the ledger or the devices have changed.
     changed: watch::Sender<()>,
     devices: Devices,
+    /// The ResourceClaims of the pods.
+    pub claims: Arc<Claims>,
     cgroups: Cgroups,
     /// The group of all pods.
     root: String,
@@ -94,6 +99,7 @@ impl ResourceManager {
             checkpoints,
             changed: watch::Sender::default(),
             devices: Devices::new(config, Instant::now()),
+            claims: Claims::new(config),
             cgroups,
             root: config.cgroup_root(),
             pod_max_pids: config.resources.pod_max_pids.filter(|pids| *pids > 0).map(|pids| capacity::max_pids().min(pids.into())),
@@ -120,11 +126,15 @@ impl ResourceManager {
 
     /// Sets `allocatedResourcesStatus`, the health of the container's devices.
     pub fn add_device_health(&self, pod: &Pod, status: &mut ContainerStatus) {
-        status.allocated_resources_status = Some(self.devices.health(pod, &status.name)).filter(|health| !health.is_empty());
+        let mut health = self.devices.health(pod, &status.name);
+        if let Some(container) = containers(pod).find(|container| container.name == status.name) {
+            health.extend(self.claims.health(pod, container));
+        }
+        status.allocated_resources_status = Some(health).filter(|health| !health.is_empty());
     }
 }
 
-/// Updates the QoS cgroups, removes orphaned pod cgroups and serves device plugins, until cancelled.
+/// Updates the QoS cgroups, cleans up after orphaned pods and serves device plugins, until cancelled.
 pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
     let work = async {
         tokio::join!(
@@ -132,6 +142,7 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
             upkeep::update_burstable_weight(&context.resources),
             upkeep::sweep_orphans(&context, &stop),
             devices::serve(&context),
+            claims::run(&context, &stop),
         )
     };
     stop.run_until_cancelled(work).await;

@@ -40,7 +40,9 @@ use tricorn_client::EventKind;
 use crate::context::Context;
 use crate::pod::spec;
 
+pub(crate) use csi::call as call_plugin;
 pub use local_path::{OverCapacity, over_capacity};
+pub(crate) use locks::Locks;
 pub use manager::VolumeManager;
 pub use remove::remove_tree;
 pub use usage::{VolumeUsage, directory_usage};

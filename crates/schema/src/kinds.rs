@@ -116,7 +116,9 @@ fn update_errors(group: &str, kind: &str, new: &Value, old: &Value, subresource:
         ("", "Pod", None) => pod::validate_update(&field, &previous, &mut errors),
         ("discovery.k8s.io", "EndpointSlice", None) => endpoints::validate_slice_update(&field, &previous, &mut errors),
         // These kinds are almost immutable, and their mutable fields need no validation.
-        ("scheduling.k8s.io", "PriorityClass", None) | ("networking.k8s.io", "ServiceCIDR", None) | ("resource.k8s.io", "ResourceClaim", None) => {
+        ("scheduling.k8s.io", "PriorityClass", None)
+        | ("networking.k8s.io", "ServiceCIDR", None)
+        | ("resource.k8s.io", "ResourceClaim", None) => {
             validate_transition(group, kind, &field, &previous, &mut errors);
         }
         _ => {

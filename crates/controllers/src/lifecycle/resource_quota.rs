@@ -151,7 +151,9 @@ impl Controller {
         }
         if plan::limits_extended_resources(quota) {
             let classes = match version {
-                Some(version) => self.objects.list::<DeviceClass>(None, &not_older_than(version)).await?.items.iter().map(to_json).collect(),
+                Some(version) => {
+                    self.objects.list::<DeviceClass>(None, &not_older_than(version)).await?.items.iter().map(to_json).collect()
+                }
                 None => self.device_classes.all().iter().map(|class| to_json(&**class)).collect(),
             };
             inventory.insert(plan::DEVICE_CLASSES, Inventory::DeviceClasses(classes));

@@ -130,7 +130,11 @@ impl Controller {
             return Ok(Some(claim.name_any()));
         }
         let Some(found) = self.templates.get(&key_beside(pod, template)) else {
-            self.warn(pod, entry, &format!("resource claim template {template:?}: resourceclaimtemplate.resource.k8s.io {template:?} not found"));
+            self.warn(
+                pod,
+                entry,
+                &format!("resource claim template {template:?}: resourceclaimtemplate.resource.k8s.io {template:?} not found"),
+            );
             return Ok(None);
         };
         let claim = plan::new_claim(pod, entry, &found);

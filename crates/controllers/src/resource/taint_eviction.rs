@@ -145,9 +145,9 @@ impl Controller {
     async fn sync_pod(&self, key: &Key) -> Result<Next, RequestError> {
         let Some(pod) = self.evictable(key) else { return Ok(Next::Done) };
         let devices = self.devices_of(&pod);
-        let by_driver = devices.iter().filter_map(|device| {
-            plan::deadline_by_slices(&self.slices_by_pool.get(&pool_id(&device.driver, &device.pool)), device)
-        });
+        let by_driver = devices
+            .iter()
+            .filter_map(|device| plan::deadline_by_slices(&self.slices_by_pool.get(&pool_id(&device.driver, &device.pool)), device));
         let evicting = self.rules.all().into_iter().filter(|rule| rule.spec.taint.effect == NO_EXECUTE);
         let rules: Vec<_> = evicting.filter_map(|rule| Some((deadline_by_rule(&rule, &devices)?, rule))).collect();
         let Some(deadline) = by_driver.chain(rules.iter().map(|(deadline, _)| *deadline)).min() else { return Ok(Next::Done) };

@@ -41,7 +41,11 @@ pub(super) fn node_info(config: &KubeletConfig, runtime: &RuntimeInfo) -> NodeSy
     let system = read("/etc/os-release");
     let swap_bytes = Meminfo::from_file("/proc/meminfo").map_or(0, |memory| memory.swap_total as i64);
     NodeSystemInfo {
-        running_in_user_namespace: None,
+        // Only the host's namespace maps every ID to itself. A kernel without user namespaces has no such file.
+        running_in_user_namespace: Some(!matches!(
+            read("/proc/self/uid_map").split_whitespace().collect::<Vec<_>>()[..],
+            [] | ["0", "0", "4294967295"]
+        )),
         machine_id: read("/etc/machine-id"),
         system_uuid: read("/sys/class/dmi/id/product_uuid"),
         boot_id: read("/proc/sys/kernel/random/boot_id"),

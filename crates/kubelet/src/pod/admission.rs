@@ -7,7 +7,7 @@ mod sysctl;
 #[cfg(test)]
 mod tests;
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements, SELinuxOptions, Volume};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, SELinuxOptions, Volume};
 use tricorn_proto::cri::RuntimeHandlerFeatures;
 
 pub use features::NodeFeatures;
@@ -15,9 +15,12 @@ pub use features::NodeFeatures;
 use super::observed::Waiting;
 use super::{security, spec, user_namespace};
 use crate::context::Context;
+use crate::resources::claims;
 
 /// How the status message of a rejected pod starts.
 pub const REJECTED: &str = "Pod was rejected: ";
+/// What a container with CDI devices needs. Older runtimes start it without them.
+pub const CDI_RUNTIME: &str = "containerd 1.7.2 or CRI-O 1.28, or later, with CDI enabled";
 const UNSUPPORTED: &str = "PodFeatureUnsupported";
 
 /// The volume types that can be named in a pod's spec.
@@ -66,8 +69,6 @@ pub fn check_pod(pod: &Pod, handler: RuntimeHandlerFeatures, node: &NodeFeatures
     let has_user_namespace = user_namespace::is_requested(pod);
     needs(has_user_namespace, handler.user_namespaces, "spec.hostUsers: false", "containerd 2.0, runc 1.2 and Linux 6.3, or later")?;
     unsupported(has_user_namespace && spec::host_network(pod), "spec.hostUsers: false with spec.hostNetwork")?;
-    unsupported(pod_spec.resource_claims.as_ref().is_some_and(|claims| !claims.is_empty()), "spec.resourceClaims")?;
-    unsupported(has_claims(pod_spec.resources.as_ref()), "spec.resources.claims")?;
     if let Some(context) = &pod_spec.security_context {
         require(
             node.supplemental_groups_policy || context.supplemental_groups_policy.as_deref() != Some("Strict"),
@@ -110,7 +111,7 @@ pub fn check_container(pod: &Pod, container: &Container, handler: RuntimeHandler
     let is_confined = security::apparmor_profile(pod, container).is_some_and(|profile| profile.type_ != "Unconfined");
     let message = format!("Cannot enforce AppArmor: {path} has an appArmorProfile, and AppArmor is not enabled on the host");
     require(node.apparmor || !is_confined, "AppArmor", message)?;
-    unsupported(has_claims(container.resources.as_ref()), &format!("{path}.resources.claims"))?;
+    needs(claims::has_devices(pod, container), node.cdi, &format!("a device from a ResourceClaim in {path}.resources"), CDI_RUNTIME)?;
     let mounts = || container.volume_mounts.iter().flatten();
     needs(
         mounts().any(|mount| mount.recursive_read_only.as_deref() == Some("Enabled")),
@@ -132,10 +133,6 @@ fn check_volume(volume: &Volume, node: &NodeFeatures) -> Result<(), Waiting> {
         let message = format!("{path}.{field} is not a supported volume type; use a CSI driver");
         require(VOLUME_TYPES.contains(&field.as_str()), UNSUPPORTED, message)?;
     }
-    for source in volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten()) {
-        unsupported(source.cluster_trust_bundle.is_some(), &format!("{path}.projected.sources.clusterTrustBundle"))?;
-        unsupported(source.pod_certificate.is_some(), &format!("{path}.projected.sources.podCertificate"))?;
-    }
     needs(volume.image.is_some(), node.image_volumes, &format!("{path}.image"), "containerd 2.2 or CRI-O 1.33, or later")
 }
 
@@ -143,8 +140,4 @@ fn check_volume(volume: &Volume, node: &NodeFeatures) -> Result<(), Waiting> {
 fn check_selinux(options: Option<&SELinuxOptions>, path: &str, node: &NodeFeatures) -> Result<(), Waiting> {
     let is_set = node.selinux && options.is_some_and(|options| *options != SELinuxOptions::default());
     needs(is_set, node.selinux_labels, &format!("{path}.securityContext.seLinuxOptions"), "a container runtime with SELinux enabled")
-}
-
-fn has_claims(resources: Option<&ResourceRequirements>) -> bool {
-    resources.and_then(|resources| resources.claims.as_ref()).is_some_and(|claims| !claims.is_empty())
 }

@@ -56,7 +56,7 @@ pub fn limit<'a>(container: &'a Container, name: &str) -> Option<&'a Quantity> {
 
 /// The pod-level `spec.resources`, which take precedence over those of the containers.
 pub fn pod_level(pod: &Pod) -> Option<&ResourceRequirements> {
-    pod.spec.as_ref()?.resources.as_ref().filter(|whole| whole.requests.is_some() || whole.limits.is_some())
+    pod.spec.as_ref()?.resources.as_ref().filter(|whole| whole.requests.iter().chain(&whole.limits).any(|amounts| !amounts.is_empty()))
 }
 
 /// The containers that can have requests and limits: init containers, then regular ones.

@@ -37,6 +37,15 @@ pub async fn set_up_volumes(context: &Context, pod: &Pod, addresses: &[String]) 
     volumes::set_up(context, pod, addresses).await.map_err(|error| failure("FailedMount", error))
 }
 
+/// Has the drivers prepare the pod's ResourceClaims. A failure is also recorded as an event.
+pub async fn prepare_claims(context: &Context, pod: &Pod) -> Result<(), Waiting> {
+    context.resources.claims.prepare(context, pod).await.map_err(|error| {
+        let failed = failure("FailedPrepareDynamicResources", format!("Failed to prepare dynamic resources: {error}"));
+        context.recorder.event_about(spec::reference(pod, None), Warning, &failed.reason, failed.message.clone());
+        failed
+    })
+}
+
 /// One start of a container.
 pub struct ContainerStart<'a> {
     /// The kubelet's shared state.
@@ -135,6 +144,7 @@ impl ContainerStart<'_> {
         let environment = self.environment(volumes, sandbox).await.map_err(Error::Invalid)?;
         let mut from_devices = cri::ContainerConfig::default();
         context.resources.add_devices(pod, container, &mut from_devices).await.map_err(Error::Invalid)?;
+        context.resources.claims.add_devices(context, pod, container, &mut from_devices).await.map_err(Error::Invalid)?;
         let users = context.user_namespaces.get(pod)?;
         let inputs = ContainerInputs {
             context,

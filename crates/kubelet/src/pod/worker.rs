@@ -91,8 +91,10 @@ struct Worker {
     post_starts: JoinSet<(String, bool)>,
     /// The starts that are being prepared, by container name.
     preparations: HashMap<String, Preparation>,
-    /// Sets up the volumes for a new sandbox.
+    /// Sets up the volumes and the ResourceClaims for a new sandbox.
     mounting: Option<Task<Result<(), Waiting>>>,
+    /// Has the drivers unprepare the ResourceClaims of a pod that has stopped.
+    unpreparing: Option<Task<()>>,
     refresher: Option<AbortOnDropHandle<()>>,
     resize_retry_at: Option<Instant>,
     /// The message of each container's last BackOff event.
@@ -143,6 +145,7 @@ impl Worker {
             post_starts: JoinSet::new(),
             preparations: HashMap::new(),
             mounting: None,
+            unpreparing: None,
             refresher: None,
             resize_retry_at: None,
             backoff_messages: HashMap::new(),
@@ -226,7 +229,8 @@ impl Worker {
         let observed = self.observed_and_removed(&pod_containers);
         self.sync_state.retain(&observed);
         self.track_resize(&pod_containers);
-        let plan = self.plan(&pod_containers, &observed);
+        let mut plan = self.plan(&pod_containers, &observed);
+        self.unprepare_claims(&mut plan).await;
         if plan.finished {
             self.release();
         }

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// Values by key. A failure is logged and no more, because it matters only after a restart.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Checkpoints(pub(super) PathBuf);
 
 impl Checkpoints {
@@ -27,14 +27,15 @@ impl Checkpoints {
     }
 
     pub(super) fn save(&self, key: &str, value: &impl Serialize) {
-        let path = self.path(key);
-        let write = || -> Result<(), Box<dyn std::error::Error>> {
-            fs::create_dir_all(&self.0)?;
-            Ok(tricorn_pki::files::write_private(&path, &serde_json::to_string(value)?)?)
-        };
-        if let Err(error) = write() {
-            tracing::warn!(path = %path.display(), %error, "failed to write a checkpoint");
+        if let Err(error) = self.try_save(key, value) {
+            tracing::warn!(path = %self.path(key).display(), %error, "failed to write a checkpoint");
         }
+    }
+
+    /// For a caller that must not go on without the checkpoint.
+    pub(super) fn try_save(&self, key: &str, value: &impl Serialize) -> Result<(), Box<dyn std::error::Error>> {
+        fs::create_dir_all(&self.0)?;
+        Ok(tricorn_pki::files::write_private(&self.path(key), &serde_json::to_string(value)?)?)
     }
 
     pub(super) fn remove(&self, key: &str) {

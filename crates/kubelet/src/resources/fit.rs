@@ -3,17 +3,17 @@
 use k8s_openapi::api::core::v1::Pod;
 use tricorn_client::pod_resources::pod_requests;
 
-use super::Amounts;
+use super::{Amounts, claims};
 use crate::pod::resources::is_extended;
 
 /// The order in which upstream checks resources, and so the one that a rejection names. All others follow.
 const ORDER: [&str; 4] = ["pods", "cpu", "memory", "ephemeral-storage"];
 
-/// What a pod needs of the node, with one of `pods`.
+/// What a pod needs of the node, with one of `pods`. What it gets from a ResourceClaim is left out.
 pub(super) fn requests(pod: &Pod) -> Amounts {
     let requests = pod_requests(pod);
     let own = ORDER.map(str::to_owned).into_iter().zip([1, requests.milli_cpu, requests.memory, requests.ephemeral]);
-    own.chain(requests.others).filter(|(_, amount)| *amount > 0).collect()
+    own.chain(requests.others).filter(|(name, amount)| *amount > 0 && !claims::provides(pod, name)).collect()
 }
 
 /// The amount of one resource.

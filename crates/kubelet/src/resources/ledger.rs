@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::time::Instant;
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodStatus};
 use tricorn_client::pod_resources::{HostPort, host_ports};
 
 use super::{Amounts, fit};
@@ -40,7 +40,9 @@ impl Entry {
             priority: spec.priority,
             ..Default::default()
         });
-        Self { pod: Pod { spec, ..Default::default() }, requests: fit::requests(pod), ports: host_ports(pod), is_preempted: false }
+        let claimed = pod.status.as_ref().and_then(|status| status.extended_resource_claim_status.clone());
+        let status = claimed.map(|claimed| PodStatus { extended_resource_claim_status: Some(claimed), ..Default::default() });
+        Self { pod: Pod { spec, status, ..Default::default() }, requests: fit::requests(pod), ports: host_ports(pod), is_preempted: false }
     }
 
     /// What a pod holds that has no checkpoint, as after a reboot. While a resize is pending, its status says so and its spec does not.

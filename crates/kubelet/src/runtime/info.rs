@@ -39,15 +39,19 @@ impl RuntimeInfo {
         let configured = settings["containerd"]["runtimes"].as_object().map(|runtimes| {
             runtimes.keys().cloned().chain([String::new()]).map(|name| (name, cri::RuntimeHandlerFeatures::default())).collect()
         });
+        // These two take CDI devices only from annotations.
+        let release = version.runtime_version.trim_start_matches('v').split(['-', '+', '~']).next();
+        let ignores_cdi = version.runtime_name == "containerd" && matches!(release, Some("1.7.0" | "1.7.1"));
         Self {
             handlers: if status.runtime_handlers.is_empty() { configured } else { Some(reported.collect()) },
             supplemental_groups_policy: status.features.is_some_and(|features| features.supplemental_groups_policy),
             // containerd 2.1 mounts the whole image in place of a subpath.
             image_volumes: is_at_least("containerd", Version(2, 2)) || is_at_least("cri-o", Version(1, 33)),
             selinux: host_has_selinux && (settings["enableSelinux"] == true || version.runtime_name == "cri-o"),
-            cdi: settings["enableCDI"]
-                .as_bool()
-                .unwrap_or(is_at_least("containerd", Version(2, 0)) || is_at_least("cri-o", Version(1, 28))),
+            cdi: !ignores_cdi
+                && settings["enableCDI"]
+                    .as_bool()
+                    .unwrap_or(is_at_least("containerd", Version(2, 0)) || is_at_least("cri-o", Version(1, 28))),
             name: version.runtime_name,
             version: version.runtime_version,
             cgroup_driver,
@@ -102,6 +106,12 @@ mod tests {
         ] {
             assert_eq!(info(name, version, &Default::default()).image_volumes, expected, "{name} {version}");
         }
+    }
+
+    #[test]
+    fn cdi_needs_containerd_1_7_2() {
+        let status = cri::StatusResponse { info: [("config".into(), r#"{"enableCDI": true}"#.into())].into(), ..Default::default() };
+        assert_eq!(["v1.7.1", "1.7.2", "1.7.12~ds1"].map(|version| info("containerd", version, &status).cdi), [false, true, true]);
     }
 
     #[test]

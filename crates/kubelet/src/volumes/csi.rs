@@ -36,6 +36,7 @@ use crate::config::KubeletConfig;
 use crate::context::Context;
 use crate::error::Result;
 
+pub(crate) use driver::call;
 pub(super) use publish::{Origin, refresh, set_up};
 pub(super) use source::Source;
 pub(super) use tricorn_client::volumes::csi_unique_name as unique_name;

@@ -7,8 +7,8 @@ use std::sync::{Arc, Weak};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 /// Locks by name. One exists only while it is held or awaited.
-#[derive(Default)]
-pub(super) struct Locks(parking_lot::Mutex<HashMap<String, Weak<Mutex<()>>>>);
+#[derive(Debug, Default)]
+pub(crate) struct Locks(parking_lot::Mutex<HashMap<String, Weak<Mutex<()>>>>);
 
 impl Locks {
     fn get(&self, key: &str) -> Arc<Mutex<()>> {

@@ -53,7 +53,8 @@ pub fn extended_resource_usage<'a>(
     pods: impl IntoIterator<Item = &'a Value>,
 ) -> ResourceList {
     let counts = devices_by_class(claim);
-    let mut amounts: BTreeMap<String, i64> = counts.iter().map(|(class, count)| (format!("requests.{CLASS_PREFIX}{class}"), *count)).collect();
+    let mut amounts: BTreeMap<String, i64> =
+        counts.iter().map(|(class, count)| (format!("requests.{CLASS_PREFIX}{class}"), *count)).collect();
     for class in classes {
         let resource = text(class, "spec.extendedResourceName");
         if let Some(count) = counts.get(text(class, "metadata.name")).filter(|_| !resource.is_empty()) {

@@ -15,7 +15,12 @@ const NODE_NAME_EXTRA: &str = "authentication.kubernetes.io/node-name";
 
 impl Authorization {
     /// The errors of an update of a claim's status that changes more than its user may. Other writes have none.
-    pub(crate) async fn check_claim_status(&self, context: &RequestContext, old: Option<&Value>, new: &Value) -> Result<Vec<FieldError>, Status> {
+    pub(crate) async fn check_claim_status(
+        &self,
+        context: &RequestContext,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<Vec<FieldError>, Status> {
         let info = &context.info;
         match old {
             Some(old) if info.subresource == "status" && info.resource == "resourceclaims" && info.group == "resource.k8s.io" => {
@@ -45,7 +50,8 @@ impl Authorization {
         'drivers: for driver in changed_drivers(old, new) {
             let mut first = None;
             for verb in &verbs {
-                let Some(denial) = self.denial(&Attributes { verb, subresource: "driver", name: driver, ..attributes(context) }).await? else {
+                let Some(denial) = self.denial(&Attributes { verb, subresource: "driver", name: driver, ..attributes(context) }).await?
+                else {
                     continue 'drivers;
                 };
                 first.get_or_insert(denial);
@@ -97,9 +103,7 @@ mod tests {
 
     #[test]
     fn a_service_account_is_associated_with_its_own_node_only() {
-        let on = |nodes: Value| {
-            json!({"nodeSelector": {"nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": nodes}]}]}})
-        };
+        let on = |nodes: Value| json!({"nodeSelector": {"nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": nodes}]}]}});
         let mut user = UserInfo::service_account("default", "driver");
         assert!(!is_on_allocated_node(&user, &on(json!(["w1"]))));
         user.extra.insert(NODE_NAME_EXTRA.into(), vec!["w1".into()]);

@@ -6,7 +6,9 @@ use k8s_openapi::api::core::v1::{ResourceQuota, ResourceQuotaStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use serde_json::Value;
 use tricorn_meta::{Quantity, Timestamp};
-use tricorn_schema::usage::{ResourceList, add, extended_resource_usage, grace_period_end, is_extended_quota_name, matches_scopes, resource_for_quota_name, usage};
+use tricorn_schema::usage::{
+    ResourceList, add, extended_resource_usage, grace_period_end, is_extended_quota_name, matches_scopes, resource_for_quota_name, usage,
+};
 
 pub(super) const RESOURCE_CLAIMS: (&str, &str) = ("resource.k8s.io", "resourceclaims");
 pub(super) const DEVICE_CLASSES: (&str, &str) = ("resource.k8s.io", "deviceclasses");

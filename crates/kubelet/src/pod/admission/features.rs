@@ -27,6 +27,8 @@ pub struct NodeFeatures {
     pub supplemental_groups_policy: bool,
     /// The runtime mounts images as volumes.
     pub image_volumes: bool,
+    /// The runtime gives containers their CDI devices.
+    pub cdi: bool,
     /// What the runtime's handlers can do, by name. Empty if the runtime does not say.
     pub handlers: BTreeMap<String, RuntimeHandlerFeatures>,
     /// Names, or prefixes that end in `*`.
@@ -44,6 +46,7 @@ impl NodeFeatures {
             selinux_labels: selinux && runtime.selinux,
             supplemental_groups_policy: runtime.supplemental_groups_policy,
             image_volumes: runtime.image_volumes,
+            cdi: runtime.cdi,
             handlers: runtime.handlers.clone().unwrap_or_default(),
             allowed_unsafe_sysctls: config.allowed_unsafe_sysctls.iter().map(|pattern| security::dotted_sysctl(pattern)).collect(),
         }

@@ -95,7 +95,9 @@ fn admission_and_the_api_server_do_what_the_table_says() {
                 let message = check_with(&path).expect_err(field).message;
                 assert!(message.contains(&format!(".{field} is not")), "{path:?}: {message}");
             }
-            Some("dropped") => assert!(DROPPED_BY_API_SERVER.contains(&format!("{field:?}")), "{field}"),
+            Some("dropped") => {
+                assert!([format!("\"{field}\""), format!(".{field}\"")].iter().any(|path| DROPPED_BY_API_SERVER.contains(path)), "{field}");
+            }
             Some("kubelet") if owner == "VolumeSource" => assert_eq!(check_with(&path), Ok(()), "{field}"),
             _ => {}
         }

@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::PodSpec;
 
 /// Sysctls that cannot affect other pods or the node. The last of them became namespaced in Linux 4.15, and the kubelet needs 5.6 for
 /// `openat2`, so the list does not depend on the kernel.
-const SAFE: [&str; 12] = [
+const SAFE: [&str; 14] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
     "net.ipv4.ip_local_reserved_ports",
@@ -14,7 +14,9 @@ const SAFE: [&str; 12] = [
     "net.ipv4.tcp_keepalive_intvl",
     "net.ipv4.tcp_keepalive_probes",
     "net.ipv4.tcp_keepalive_time",
+    "net.ipv4.tcp_notsent_lowat",
     "net.ipv4.tcp_rmem",
+    "net.ipv4.tcp_slow_start_after_idle",
     "net.ipv4.tcp_syncookies",
     "net.ipv4.tcp_wmem",
 ];

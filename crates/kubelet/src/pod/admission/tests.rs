@@ -28,6 +28,7 @@ pub(super) fn capable_node() -> NodeFeatures {
         selinux_labels: true,
         supplemental_groups_policy: true,
         image_volumes: true,
+        cdi: true,
         handlers: [(String::new(), RuntimeHandlerFeatures { recursive_read_only_mounts: true, user_namespaces: true })].into(),
         allowed_unsafe_sysctls: vec!["net.core.*".into(), "kernel.*".into()],
     }
@@ -86,4 +87,16 @@ fn a_setting_that_asks_nothing_of_the_runtime_is_admitted() {
 fn a_pod_that_is_labelled_for_another_os_is_rejected() {
     let pod: Pod = serde_json::from_value(json!({"metadata": {"labels": {"kubernetes.io/os": "windows"}}})).unwrap();
     assert_eq!(check_os(&pod, &PodSpec::default()).unwrap_err().reason, "PodOSSelectorNodeLabelDoesNotMatch");
+}
+
+#[test]
+fn only_a_container_with_devices_from_a_claim_needs_cdi() {
+    let old = NodeFeatures { cdi: false, ..capable_node() };
+    for (claims, node, is_admitted) in
+        [(json!([]), &old, true), (json!([{"name": "e"}]), &old, false), (json!([{"name": "e"}]), &capable_node(), true)]
+    {
+        let spec = json!({"resourceClaims": [{"name": "e"}], "containers": [{"name": "c", "resources": {"claims": claims}}]});
+        let pod = serde_json::from_value(json!({"spec": spec})).unwrap();
+        assert_eq!(check_pod(&pod, node.handler(""), node).is_ok(), is_admitted, "{claims}");
+    }
 }

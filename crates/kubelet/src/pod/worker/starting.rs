@@ -71,7 +71,7 @@ impl Worker {
         self.shared.stage() == Stage::Admitted && !self.is_ending() && !self.context.shutdown.is_shutting_down()
     }
 
-    /// Sets up the volumes, and then creates the sandbox.
+    /// Sets up the volumes and the ResourceClaims, and then creates the sandbox.
     pub(super) async fn create_sandbox(&mut self, attempt: u32) -> Next {
         if !self.may_start() || self.context.sources.is_unconfirmed(&self.pod) {
             self.mounting = None;
@@ -80,8 +80,10 @@ impl Worker {
         let mounting = self.mounting.get_or_insert_with(|| {
             let (context, shared, pod) = (self.context.clone(), self.shared.clone(), self.pod.clone());
             Task::spawn(&self.shared, async move {
-                let _volumes = shared.volume_lock.lock().await;
-                start::set_up_volumes(&context, &pod, &[]).await.map(drop)
+                let volumes = shared.volume_lock.lock().await;
+                start::set_up_volumes(&context, &pod, &[]).await?;
+                drop(volumes);
+                start::prepare_claims(&context, &pod).await
             })
         });
         let Some(mut result) = mounting.result().await else { return Next::Wait };
@@ -99,7 +101,11 @@ impl Worker {
         if let Err(failed) = &result
             && self.sync_state.sandbox_failure.is_none()
         {
-            tracing::warn!(pod = spec::display(&self.pod), error = failed.message, "failed to set up a pod's volumes or sandbox; retrying");
+            tracing::warn!(
+                pod = spec::display(&self.pod),
+                error = failed.message,
+                "failed to set up a pod's volumes, claims or sandbox; retrying"
+            );
         }
         self.sync_state.sandbox_failure = result.err().map(|failed| failure(failed, RETRY_DELAY));
         Next::Again

@@ -12,9 +12,11 @@ use tricorn_client::EventKind::Normal;
 use tricorn_proto::cri;
 
 use super::handle::Stage;
+use super::task::Task;
 use super::{Next, RETRY_DELAY, Termination, Worker};
 use crate::error::{Error, Result, ignore_not_found};
 use crate::pod::execute::{self, HookTarget};
+use crate::pod::plan::{Action, Plan};
 use crate::pod::spec::{self, PodContainer};
 
 /// The stop of one container. It is dropped, and its tasks with it, once the container has exited.
@@ -71,6 +73,28 @@ impl Worker {
         ignore_not_found(self.context.cri.stop_pod_sandbox(id, request).await)?;
         self.sync_state.stopped_sandboxes.insert(id.to_owned());
         Ok(Next::Again)
+    }
+
+    /// Has the pod's ResourceClaims unprepared once its sandbox has stopped, and keeps it from finishing until then: upon its final status,
+    /// the devices go to other pods.
+    pub(super) async fn unprepare_claims(&mut self, plan: &mut Plan) {
+        if !plan.finished || !self.context.resources.claims.is_held_by(spec::uid(&self.pod)) {
+            self.unpreparing = None;
+            return;
+        }
+        if plan.actions.iter().all(|action| matches!(action, Action::Finish { .. })) {
+            let task = self.unpreparing.get_or_insert_with(|| {
+                let (context, pod) = (self.context.clone(), self.pod.clone());
+                Task::spawn(&self.shared, async move { context.resources.claims.release(&context, &pod).await })
+            });
+            if task.result().await.is_some() {
+                self.unpreparing = None;
+                return;
+            }
+            plan.actions.clear();
+        }
+        // A call to prepare can outlast a pod that never started. Its final status is not taken back.
+        plan.finished = self.shared.stage() >= Stage::Finished;
     }
 
     /// Removes a finished pod's cgroup and volumes. A deleted or evicted pod loses its containers and logs too, and a deleted one is then

@@ -13,6 +13,7 @@ use tricorn_proto::cri;
 use super::*;
 use crate::cri::fake::FakeRuntime;
 use crate::network::{NetworkStatus, NodeNetwork};
+use crate::resources::claims::testing as dra;
 use crate::testing;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,6 +33,8 @@ impl FakeApi {
             std::future::pending::<()>().await;
         } else if request.uri().path().ends_with("/services") {
             return Ok(http::Response::new(Body::from(br#"{"metadata": {"resourceVersion": "1"}, "items": []}"#.to_vec())));
+        } else if request.uri().path().contains("/resourceclaims/") {
+            return Ok(http::Response::new(Body::from(dra::claim("1", &["uid"]).to_string().into_bytes())));
         } else if request.method() == http::Method::DELETE {
             self.is_deleted.store(true, Ordering::SeqCst);
         } else if request.uri().path().ends_with("/status") {
@@ -72,7 +75,9 @@ impl Node {
         let client = tricorn_client::in_process(tower::service_fn(move |request| api.clone().answer(request)), "default");
         let mut config = testing::config(root);
         config.cgroup_parent = format!("/tricorn-test{}", root.file_name().unwrap().to_string_lossy().replace('.', "-"));
-        let context = Arc::new(testing::context(config, client));
+        let mut context = testing::context(config, client);
+        (context.runtime.cdi, context.features.cdi) = (true, true);
+        let context = Arc::new(context);
         tokio::spawn(crate::sources::run(context.clone(), stop.clone()));
         context.node.send_replace(Some(Arc::default()));
         context.resources.start().await.unwrap();
@@ -339,4 +344,25 @@ async fn a_container_waits_for_its_policies_and_the_attempts_are_paced() {
     node.worker = WorkerHandle::start(Arc::new(context), node.worker.pod(), node.stop.clone());
     node.until("a second attempt", |_| network.0.load(Ordering::SeqCst) > 1).await;
     assert!(began.elapsed() >= RETRY_DELAY && node.runtime.calls("CreateContainer").is_empty());
+}
+
+#[tokio::test]
+async fn a_pod_with_a_claim_starts_after_its_driver_and_ends_after_it() {
+    let containers = json!([{"name": "a", "resources": {"claims": [{"name": "e"}]}}]);
+    let spec = json!({"restartPolicy": "Never", "containers": containers, "resourceClaims": [{"name": "e", "resourceClaimName": "gpu"}]});
+    let (node, driver) = (Node::run(spec).await, dra::FakeDriver::default());
+    let _registered = driver.register(&node.context, "dra.sock");
+    let health = json!([{"name": "claim:e", "resources": [{"resourceID": dra::CDI_DEVICE, "health": "Healthy"}]}]);
+    node.until("the device's health", |status| status["containerStatuses"][0]["allocatedResourcesStatus"] == health).await;
+    node.runtime.wait_for("a", |state| state.is_running("a")).await;
+    assert_eq!(node.runtime.state().container("a").unwrap().config.cdi_devices[0].name, dra::CDI_DEVICE);
+
+    driver.set_failing(true);
+    node.exit("a", 0).await;
+    let status = node.until("a second attempt", |_| driver.calls().starts_with("prepare unprepare unprepare")).await;
+    assert_eq!(status["phase"], "Running");
+    driver.set_failing(false);
+    let _replaced = driver.register(&node.context, "new.sock");
+    node.until("the end", |status| status["phase"] == "Succeeded").await;
+    assert!(!node.context.resources.claims.is_held_by("uid"));
 }

@@ -10,8 +10,10 @@ use tricorn_proto::cri;
 use tricorn_proto::device_plugin::ContainerAllocateResponse;
 
 use super::{Devices, State};
+use crate::pod::admission::CDI_RUNTIME;
 use crate::pod::resources::{containers, whole};
 use crate::pod::spec;
+use crate::resources::claims;
 use crate::runtime::RuntimeInfo;
 
 /// The devices of one resource that a container holds.
@@ -57,7 +59,9 @@ impl State {
         });
         let held = self.of_pod(pod);
         requests.find(|wanted| {
-            wanted.count > 0 && !held.iter().any(|held| held.container == wanted.container && held.resource == wanted.resource)
+            wanted.count > 0
+                && !claims::provides(pod, wanted.resource)
+                && !held.iter().any(|held| held.container == wanted.container && held.resource == wanted.resource)
         })
     }
 
@@ -117,9 +121,7 @@ impl Devices {
             return Ok(());
         }
         self.state.lock().of_pod(pod).iter().try_for_each(|held| match held.response()?.cdi_devices.first() {
-            Some(device) => {
-                Err(format!("the CDI device {} for resources.limits[{}] needing containerd 1.7 or later", device.name, held.resource))
-            }
+            Some(device) => Err(format!("the CDI device {} for resources.limits[{}] needing {CDI_RUNTIME}", device.name, held.resource)),
             None => Ok(()),
         })
     }

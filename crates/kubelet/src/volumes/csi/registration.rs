@@ -1,4 +1,4 @@
-//! Finds drivers by their sockets in `plugins_registry`, and registers them. This needs no API server.
+//! Finds CSI and DRA drivers by their sockets in `plugins_registry`, and registers them. This needs no API server.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,6 +24,7 @@ use super::driver::{Driver, QUERY_TIMEOUT, call};
 use super::layout::create_directory;
 use super::registry::Registered;
 use crate::context::Context;
+use crate::resources::claims;
 use crate::volumes::if_present;
 use crate::volumes::inotify::DirectoryWatcher;
 
@@ -38,6 +39,12 @@ const MAX_NODE_ID_BYTES: usize = 256;
 
 /// Tells a socket from an earlier one at the same path: the inode, which may be reused, and the time of the last change.
 type Identity = (u64, i64, i64);
+
+/// A plugin that the kubelet has accepted.
+enum Accepted {
+    Csi(Registered),
+    Dra(claims::Plugin),
+}
 
 /// Keeps the registry equal to the directory.
 pub async fn run(context: &Arc<Context>) {
@@ -99,11 +106,15 @@ fn list_sockets(root: &Path, mut watch: impl FnMut(&Path)) -> io::Result<BTreeMa
     Ok(sockets)
 }
 
-/// Registers the driver behind a socket, and then keeps its volume limit current.
+/// Registers the driver behind a socket, and then follows it until the socket is gone.
 async fn serve(context: Arc<Context>, socket: PathBuf) {
     for (attempt, delay) in RETRY_BACKOFF.delays().enumerate() {
         match register(&context, &socket).await {
-            Ok(driver) => return update_limit_periodically(&context, &driver).await,
+            Ok(Accepted::Csi(registered)) => return serve_csi(&context, registered).await,
+            Ok(Accepted::Dra(plugin)) => {
+                context.volumes.csi.registry.set(&socket, None);
+                return plugin.serve(&context).await;
+            }
             Err(error) if attempt == ATTEMPTS_BEFORE_WARNING => {
                 tracing::warn!(socket = %socket.display(), error, "failed to register a plugin; retrying");
             }
@@ -114,26 +125,33 @@ async fn serve(context: Arc<Context>, socket: PathBuf) {
     }
 }
 
-async fn register(context: &Context, socket: &Path) -> Result<Arc<Driver>, String> {
-    let csi = &context.volumes.csi;
+async fn register(context: &Context, socket: &Path) -> Result<Accepted, String> {
     let plugin =
         call(socket, QUERY_TIMEOUT, InfoRequest {}, |channel, request| async { RegistrationClient::new(channel).get_info(request).await });
     let plugin = plugin.await.map_err(|error| format!("GetInfo failed: {error}"))?;
-    let accepted = accept(context, socket, plugin).await;
+    let accepted = match plugin.r#type.as_str() {
+        "CSIPlugin" => accept(context, socket, plugin).await.map(Accepted::Csi),
+        claims::PLUGIN_TYPE => claims::Plugin::new(&plugin, socket).map(Accepted::Dra),
+        other => Err(format!("plugins of type {other:?} are not supported, only CSIPlugin and DRAPlugin")),
+    };
     let status = RegistrationStatus { plugin_registered: accepted.is_ok(), error: accepted.as_ref().err().cloned().unwrap_or_default() };
     let notified = call(socket, QUERY_TIMEOUT, status, |channel, request| async {
         RegistrationClient::new(channel).notify_registration_status(request).await
     });
     let notified = notified.await;
     // The registrar exits when it is refused, so the reason for that comes first.
-    let registered = accepted.inspect_err(|error| tracing::info!(socket = %socket.display(), error, "refused a plugin"))?;
+    let accepted = accepted.inspect_err(|error| tracing::info!(socket = %socket.display(), error, "refused a plugin"))?;
     notified.map_err(|error| format!("NotifyRegistrationStatus failed: {error}"))?;
-    let driver = registered.driver.clone();
-    csi.registry.set(socket, Some(registered));
+    Ok(accepted)
+}
+
+async fn serve_csi(context: &Context, registered: Registered) {
+    let (csi, socket, driver) = (&context.volumes.csi, registered.socket.clone(), registered.driver.clone());
+    csi.registry.set(&socket, Some(registered));
     csi.records.forget_failures(&driver.name);
     csi.released.notify_one();
     tracing::info!(driver = driver.name, "registered a CSI driver");
-    Ok(driver)
+    update_limit_periodically(context, &driver).await;
 }
 
 async fn accept(context: &Context, socket: &Path, plugin: PluginInfo) -> Result<Registered, String> {
@@ -146,9 +164,6 @@ async fn accept(context: &Context, socket: &Path, plugin: PluginInfo) -> Result<
 }
 
 fn check_plugin(plugin: &PluginInfo) -> Result<(), String> {
-    if plugin.r#type != "CSIPlugin" {
-        return Err(format!("plugins of type {:?} are not supported, only CSIPlugin", plugin.r#type));
-    }
     if plugin.name.len() > 63 || !tricorn_meta::names::dns1123_subdomain(&plugin.name.to_lowercase()).is_empty() {
         return Err(format!("{:?} is not a valid name of a CSI driver", plugin.name));
     }

@@ -323,7 +323,8 @@ fn validate_policy_range(range: &Field<'_>, default: Quantity, capacity: Quantit
     reject_if(&by, first > capacity, step, format!("one step {first} is larger than capacity value: {capacity}"));
     for (key, amount) in given().filter(|(_, amount)| !is_fractional && (amount.is_negative() || !is_whole(*amount))) {
         is_exact = false;
-        let bound = if amount.is_negative() { "be greater than or equal to 0".to_owned() } else { format!("not be larger than {}", i64::MAX) };
+        let bound =
+            if amount.is_negative() { "be greater than or equal to 0".to_owned() } else { format!("not be larger than {}", i64::MAX) };
         reject_if(&range.get(key), true, amount, format!("must {bound}"));
     }
     for value in [Some(default), max].into_iter().flatten().filter(|_| is_exact) {
