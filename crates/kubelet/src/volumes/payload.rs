@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn a_key_under_many_paths_hits_the_size_limit() {
-        let items: Vec<_> = (0..200).map(|n| KeyToPath { key: "k".into(), path: n.to_string(), mode: None }).collect();
+        let items: Vec<_> = (0..200).map(|n| KeyToPath { key: "k".into(), path: n.to_string(), ..KeyToPath::default() }).collect();
         let mut out = Payload { files: Files::new(), size_limit: &mut { SizeLimit::FILES } };
         let refused = select(Data::from([("k".into(), vec![0; 1 << 20])]), Some(&items), None, DEFAULT_MODE, "secret", &mut out);
         assert!(refused.is_err_and(|why| why.ends_with("exceeds the limit of 128 MiB")));
