@@ -24,6 +24,7 @@ mod job;
 mod network;
 mod node;
 pub mod pod;
+mod pod_certificate;
 mod quota;
 mod rbac;
 mod service;
@@ -48,6 +49,7 @@ pub use crate::validation::metadata::MAX_ANNOTATIONS_BYTES;
 pub use crd::{crd_rule_errors, is_protected_group};
 pub use devices::{ADMIN_ACCESS_LABEL, admin_access_error};
 pub use pod::qos_class;
+pub use pod_certificate::{changes_pod_certificate_status, pod_certificate_skew_error};
 pub use service::validate_service_addresses;
 pub use strategy::{
     has_generation, has_status, prepare_for_create, prepare_for_update, set_timestamps, translate_input, update_generation,
@@ -70,6 +72,7 @@ pub fn validate_create(group: &str, kind: &str, namespaced: bool, object: &Value
         ("apps", "StatefulSet") => workload::validate_new_stateful_set(&field, &mut errors),
         ("batch", "Job") => job::validate_name_constraints(&field, &mut errors),
         ("storage.k8s.io", "VolumeAttachment") => storage::validate_new_attachment(&field.get("spec"), &mut errors),
+        ("certificates.k8s.io", "PodCertificateRequest") => pod_certificate::validate_spec(&field.get("spec"), &mut errors),
         ("events.k8s.io", "Event") => event::validate_create(&field, &mut errors),
         _ => {}
     }
@@ -152,6 +155,7 @@ fn validate_subresource(
         ("certificates.k8s.io", "CertificateSigningRequest", _) => {
             certificates::validate_update(object, old_object, Some(subresource_name), errors)
         }
+        ("certificates.k8s.io", "PodCertificateRequest", "status") => pod_certificate::validate_status(object, old_object, errors),
         ("resource.k8s.io", "ResourceClaim", "status") => devices::validate_status(object, old_object, errors),
         ("resource.k8s.io", "DeviceTaintRule", "status") => devices::validate_rule_status(object, errors),
         ("batch", "Job", "status") => job::validate_status(object, old_object, errors),
@@ -249,6 +253,7 @@ fn validate_transition(group: &str, kind: &str, object: &Field<'_>, old_object: 
         ("certificates.k8s.io", "ClusterTrustBundle") => {
             object.at("spec.signerName").check_immutable_text(&old_object.at("spec.signerName"), errors)
         }
+        ("certificates.k8s.io", "PodCertificateRequest") => object.get("spec").check_immutable(&old_object.get("spec"), errors),
         ("apiextensions.k8s.io", _) => crd::validate_update(object, old_object, errors),
         ("resource.k8s.io", _) => devices::validate_update(kind, object, old_object, errors),
         _ => {}

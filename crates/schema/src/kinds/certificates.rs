@@ -75,15 +75,19 @@ pub(super) fn validate_signer_name(field: &Field<'_>, errors: &mut ErrorList) {
     let Some((domain, path)) = field.text().split_once('/').filter(|(_, path)| !path.contains('/')) else {
         return field.invalid("must be a fully qualified domain and path of the form 'example.com/signer-name'", errors);
     };
-    let bad =
-        |label: &str| names::dns1123_label(label).into_iter().map(|problem| format!("validating label {label:?}: {problem}")).collect();
-    let problem: Vec<String> = domain.split('.').flat_map(|label| -> Vec<String> { bad(label) }).collect();
-    problem.into_iter().for_each(|problem| errors.push(FieldError::invalid(&field.path, domain, problem)));
-    if !domain.contains('.') {
-        errors.push(FieldError::invalid(&field.path, domain, "should be a domain with at least two segments separated by dots"));
+    // Only the first bad label of each part is reported.
+    let check_labels = |part: &str, rule: fn(&str) -> Vec<String>, errors: &mut ErrorList| {
+        let Some(label) = part.split('.').find(|label| !rule(label).is_empty()) else { return };
+        rule(label).iter().for_each(|problem| field.invalid_with_value(part, format!("validating label {label:?}: {problem}"), errors));
+    };
+    if domain.len() > names::MAX_DNS_SUBDOMAIN_BYTES {
+        errors.push(FieldError::too_long(&field.path, names::MAX_DNS_SUBDOMAIN_BYTES));
     }
-    let problem: Vec<String> = path.split('.').flat_map(|label| -> Vec<String> { bad(label) }).collect();
-    problem.into_iter().for_each(|problem| errors.push(FieldError::invalid(&field.path, path, problem)));
+    check_labels(domain, names::dns1123_label, errors);
+    if !domain.contains('.') {
+        field.invalid_with_value(domain, "should be a domain with at least two segments separated by dots", errors);
+    }
+    check_labels(path, names::dns1123_subdomain, errors);
     field.check_max_bytes(SIGNER_MAX_BYTES, errors);
 }
 

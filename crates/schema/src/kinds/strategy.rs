@@ -245,6 +245,7 @@ fn metadata_kept_on_status_update(group: &str, kind: &str) -> &'static [&'static
         ("apps", "Deployment") => &["labels"],
         ("apiregistration.k8s.io" | "flowcontrol.apiserver.k8s.io" | "storagemigration.k8s.io", _)
         | ("admissionregistration.k8s.io", "ValidatingAdmissionPolicy")
+        | ("certificates.k8s.io", "PodCertificateRequest")
         | ("networking.k8s.io", "ServiceCIDR")
         | ("resource.k8s.io", "ResourceClaim" | "DeviceTaintRule")
         | ("storage.k8s.io", "VolumeAttachment") => &["labels", "annotations", "finalizers", "ownerReferences"],

@@ -6,6 +6,7 @@ fn texts(errors: &[FieldError]) -> Vec<String> {
     errors.iter().map(ToString::to_string).collect()
 }
 
+mod certificates;
 mod cluster;
 mod device_rules;
 mod error_size;

@@ -22,7 +22,7 @@ pub(super) fn validate(object: &Field<'_>, errors: &mut ErrorList) {
 }
 
 /// Validates a bundle's name. It must start with the signer's name, so that other signers cannot take it.
-fn name_errors(signer: &str, name: &str) -> Vec<String> {
+pub(super) fn name_errors(signer: &str, name: &str) -> Vec<String> {
     let prefix = if signer.is_empty() { String::new() } else { format!("{}:", signer.replace('/', ":")) };
     match name.strip_prefix(&prefix) {
         None => vec![format!("ClusterTrustBundle for signerName {signer} must be named with prefix {prefix}")],

@@ -1,5 +1,6 @@
 //! Validation of pod volumes, PersistentVolumes and claims.
 
+pub(super) mod certificates;
 pub(super) mod claim;
 mod disks;
 pub(super) mod files;

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use tricorn_meta::FieldError;
 
+use super::certificates::{POD_CERTIFICATE_PATHS, validate_pod_certificate, validate_trust_bundle};
 use super::validate_local_path;
 use crate::kinds::pod;
 use crate::validation::{ErrorList, Field};
@@ -56,7 +57,7 @@ fn validate_downward_api(cursor: &Field<'_>, errors: &mut ErrorList) {
     }
 }
 
-const SOURCES: [&str; 4] = ["secret", "configMap", "downwardAPI", "serviceAccountToken"];
+const SOURCES: [&str; 6] = ["secret", "configMap", "downwardAPI", "serviceAccountToken", "clusterTrustBundle", "podCertificate"];
 
 fn validate_projected(field: &Field<'_>, errors: &mut ErrorList) {
     let mut paths = HashSet::new();
@@ -79,6 +80,17 @@ fn validate_projected(field: &Field<'_>, errors: &mut ErrorList) {
         }
         if source.get("serviceAccountToken").is_set() {
             validate_token(field, &source.get("serviceAccountToken"), errors);
+        }
+        let (bundle, certificate) = (source.get("clusterTrustBundle"), source.get("podCertificate"));
+        if bundle.is_set() {
+            validate_trust_bundle(&bundle, errors);
+        }
+        if certificate.is_set() {
+            validate_pod_certificate(&certificate, errors);
+        }
+        for path in [bundle.get("path")].into_iter().chain(POD_CERTIFICATE_PATHS.map(|key| certificate.get(key))) {
+            validate_local_path(&path, errors);
+            validate_unique_path(field, &path, path.text(), &mut paths, errors);
         }
         if SOURCES.iter().filter(|key| source.get(key).is_set()).count() > 1 {
             source.forbidden("may not specify more than 1 volume type per source", errors);

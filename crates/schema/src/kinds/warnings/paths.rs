@@ -3,6 +3,7 @@
 use tricorn_meta::field::truncate_to_bytes;
 
 use super::Warnings;
+use crate::kinds::volume::certificates::POD_CERTIFICATE_PATHS;
 use crate::validation::Field;
 
 /// Only this many paths of a volume are compared: the comparison is quadratic, and only advisory.
@@ -48,6 +49,7 @@ fn warn_projected(name: &str, projected: &Field<'_>, warnings: &mut Warnings) {
             continue;
         }
         let [map, secret, downward, token] = ["configMap", "secret", "downwardAPI", "serviceAccountToken"].map(|key| source.get(key));
+        let [bundle, certificate] = ["clusterTrustBundle", "podCertificate"].map(|key| source.get(key));
         let (title, paths) = if map.is_set() {
             (source_title("ConfigMap", map.get("name").text(), "name"), files(&map))
         } else if secret.is_set() {
@@ -56,6 +58,11 @@ fn warn_projected(name: &str, projected: &Field<'_>, warnings: &mut Warnings) {
             ("DownwardAPI".to_owned(), files(&downward))
         } else if token.is_set() {
             ("ServiceAccountToken".to_owned(), vec![token.get("path").text()])
+        } else if bundle.is_set() {
+            let name = bundle.get(if bundle.get("name").is_set() { "name" } else { "signerName" });
+            (source_title("ClusterTrustBundle", name.text(), "name"), vec![bundle.get("path").text()])
+        } else if certificate.is_set() {
+            ("PodCertificate".to_owned(), POD_CERTIFICATE_PATHS.map(|key| certificate.get(key).text()).to_vec())
         } else {
             continue;
         };
