@@ -19,7 +19,7 @@ const NODES_GROUP: &str = "system:nodes";
 const NODE_PREFIX: &str = "system:node:";
 const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 
-/// The Node authorizer, fed with pods, persistent volumes, volume attachments and resource slices.
+/// The Node authorizer, fed with pods, persistent volumes, volume attachments, resource slices and pod certificate requests.
 #[derive(Clone, Debug, Default)]
 pub struct NodeAuthorizer {
     graph: Graph,
@@ -44,7 +44,7 @@ impl NodeAuthorizer {
         Self::default()
     }
 
-    /// Records a `Pod`, `PersistentVolume`, `VolumeAttachment` or `ResourceSlice`. Other kinds are ignored.
+    /// Records a `Pod`, `PersistentVolume`, `VolumeAttachment`, `ResourceSlice` or `PodCertificateRequest`. Other kinds are ignored.
     pub fn apply(&mut self, kind: &str, object: &Value) {
         self.graph.apply(kind, object);
     }
@@ -73,6 +73,7 @@ impl NodeAuthorizer {
             ("coordination.k8s.io", "leases") => authorize_lease(node, request),
             ("storage.k8s.io", "csinodes") => authorize_csi_node(node, request),
             ("resource.k8s.io", "resourceslices") => self.authorize_resource_slice(node, request),
+            ("certificates.k8s.io", "podcertificaterequests") => self.authorize_certificate_request(node, request),
             ("", "nodes") => authorize_node(node, request),
             ("", "pods") => self.authorize_pod(node, request),
             _ => authorize_by_static_rules(request),
@@ -144,6 +145,20 @@ impl NodeAuthorizer {
             _ => no_opinion(
                 "only the following verbs are allowed for a ResourceSlice: get, watch, list, create, update, patch, delete, deletecollection",
             ),
+        }
+    }
+
+    fn authorize_certificate_request(&self, node: &str, request: &Attributes<'_>) -> Decision {
+        if !request.subresource.is_empty() {
+            return no_opinion("nodes may not access the status subresource of PodCertificateRequests");
+        }
+        match request.verb {
+            // Admission checks that the request is for one of the node's pods.
+            "create" => allow(),
+            "get" => self.authorize_by_graph(node, request, ObjectKind::CertificateRequest),
+            "list" | "watch" if selects(request, "spec.nodeName", node) => allow(),
+            "list" | "watch" => no_opinion("can only list/watch podcertificaterequests with nodeName field selector"),
+            verb => no_opinion(format!("nodes may not {verb} podcertificaterequests")),
         }
     }
 

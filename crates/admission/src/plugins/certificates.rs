@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use base64::Engine;
 use serde_json::Value;
 use tricorn_authz::{Attributes, only_changes_gc_fields};
-use tricorn_meta::Status;
+use tricorn_meta::{Status, UserInfo};
 use tricorn_pki::SigningRequest;
 
 use crate::{AdmissionAttributes, ClusterReader, Operation, Plugin};
@@ -32,8 +32,8 @@ fn signer(object: &Value) -> &str {
 }
 
 /// Whether the user holds `verb` on the signer, or on all signers of its domain.
-async fn is_authorized(request: &AdmissionAttributes<'_>, cluster: &dyn ClusterReader, verb: &str, signer: &str) -> bool {
-    let signers = Attributes::resource(request.user, verb, GROUP, "signers");
+pub async fn is_authorized_for_signer(user: &UserInfo, cluster: &dyn ClusterReader, verb: &str, signer: &str) -> bool {
+    let signers = Attributes::resource(user, verb, GROUP, "signers");
     if cluster.authorize(&Attributes { name: signer, ..signers }).await.allowed() {
         return true;
     }
@@ -54,7 +54,7 @@ impl Plugin for CertificateApproval {
     async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         // `signerName` is immutable, so use the stored one.
         let signer = signer(request.old_object());
-        if is_authorized(request, cluster, "approve", signer).await {
+        if is_authorized_for_signer(request.user, cluster, "approve", signer).await {
             return Ok(());
         }
         Err(request.forbidden(format!("user not permitted to approve requests with signerName {signer:?}")))
@@ -79,7 +79,7 @@ impl Plugin for CertificateSigning {
             return Ok(());
         }
         let signer = signer(old);
-        if is_authorized(request, cluster, "sign", signer).await {
+        if is_authorized_for_signer(request.user, cluster, "sign", signer).await {
             return Ok(());
         }
         Err(request.forbidden(format!("user not permitted to sign requests with signerName {signer:?}")))
@@ -104,7 +104,9 @@ impl Plugin for ClusterTrustBundleAttest {
     async fn validate(&self, request: &mut AdmissionAttributes<'_>, cluster: &dyn ClusterReader) -> Result<(), Status> {
         let signer = signer(request.new_object());
         // The garbage collector must be able to update finalizers and owner references without permission on any signer.
-        if only_changes_gc_fields(request.new_object(), request.old_object()) || is_authorized(request, cluster, "attest", signer).await {
+        if only_changes_gc_fields(request.new_object(), request.old_object())
+            || is_authorized_for_signer(request.user, cluster, "attest", signer).await
+        {
             return Ok(());
         }
         Err(request.forbidden(format!("user not permitted to attest for signerName {signer:?}")))

@@ -1,6 +1,7 @@
 //! The NodeRestriction plugin.
 
 mod audience;
+mod pod_certificate;
 
 use std::collections::BTreeSet;
 
@@ -31,6 +32,16 @@ const KUBELET_LABELS: &[&str] = &[
     "node.kubernetes.io/instance-type",
     "topology.kubernetes.io/region",
     "topology.kubernetes.io/zone",
+];
+
+/// The volume types and projections that need API objects other than ConfigMaps and Secrets, and how the error names those.
+const VOLUME_REFERENCES: [(&str, &str); 6] = [
+    ("persistentVolumeClaim", "persistentvolumeclaims"),
+    ("ephemeral", "persistentvolumeclaims"),
+    ("csi", "csidrivers (via CSI volumes)"),
+    ("glusterfs", "endpoints (via glusterFS volumes)"),
+    ("clusterTrustBundle", "clustertrustbundles"),
+    ("podCertificate", "podcertificates"),
 ];
 
 /// Limits a kubelet's writes to its own node and that node's pods, and rejects changes that would give it access to more.
@@ -67,6 +78,7 @@ impl Plugin for NodeRestriction {
             ("", "serviceaccounts", "token") => admit_token(request, cluster, node).await,
             ("coordination.k8s.io", "leases", _) => admit_lease(request, node),
             ("certificates.k8s.io", "certificatesigningrequests", _) => super::certificates::admit_node_csr(request),
+            ("certificates.k8s.io", "podcertificaterequests", _) => pod_certificate::admit(request, cluster, node).await,
             ("storage.k8s.io", "csinodes", _) => admit_csi_node(request, node),
             ("resource.k8s.io", "resourceslices", _) => admit_resource_slice(request, node),
             _ => Ok(()),
@@ -154,7 +166,9 @@ fn referenced_kind(pod: &Value) -> Option<&'static str> {
     if has_field(&["configMapKeyRef", "configMapRef", "configMap"]) {
         return Some("configmaps");
     }
-    has_field(&["persistentVolumeClaim", "ephemeral"]).then_some("persistentvolumeclaims")
+    let volumes = list(pod, "spec.volumes");
+    let sources = || volumes.iter().chain(volumes.iter().flat_map(|volume| list(volume, "projected.sources")));
+    VOLUME_REFERENCES.into_iter().find(|(field, _)| sources().any(|source| source[field].is_object())).map(|(_, kind)| kind)
 }
 
 /// Whether a pod has a field that names a Secret. This does not cover projected volumes, which use `secret.name`.

@@ -4,4 +4,5 @@
 mod chain;
 mod fake_cluster;
 mod optional_plugins;
+mod pod_certificates;
 mod robustness;

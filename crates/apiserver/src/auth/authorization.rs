@@ -24,7 +24,7 @@ use tricorn_meta::{Reason, Status, StatusDetails, UserInfo};
 use tricorn_registry::{ChangeKind, Freshness, Object, Predicate, Registry, StoredResource, WatchEvent};
 
 /// The resources that decisions depend on: group, plural, and whether the resource is namespaced.
-const SOURCES: [(&str, &str, bool); 11] = [
+const SOURCES: [(&str, &str, bool); 12] = [
     ("rbac.authorization.k8s.io", "clusterroles", false),
     ("rbac.authorization.k8s.io", "clusterrolebindings", false),
     ("rbac.authorization.k8s.io", "roles", true),
@@ -36,6 +36,7 @@ const SOURCES: [(&str, &str, bool); 11] = [
     ("storage.k8s.io", "volumeattachments", false),
     ("resource.k8s.io", "resourceslices", false),
     ("resource.k8s.io", "resourceclaims", true),
+    ("certificates.k8s.io", "podcertificaterequests", true),
 ];
 
 /// The delay before a failed watch is restarted.
@@ -246,6 +247,7 @@ fn kind_of(plural: &str) -> &'static str {
         "volumeattachments" => "VolumeAttachment",
         "resourceslices" => "ResourceSlice",
         "resourceclaims" => "ResourceClaim",
+        "podcertificaterequests" => "PodCertificateRequest",
         _ => "",
     }
 }

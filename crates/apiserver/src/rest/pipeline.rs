@@ -8,6 +8,7 @@
 pub(crate) mod checks;
 pub(crate) mod field_validation;
 mod managed_fields;
+mod pod_certificate;
 
 use super::admission::{Admission, complete_unstored};
 use super::options::WriteParameters;
@@ -256,6 +257,7 @@ impl WritePipeline {
         errors.extend(self.admission.check_admin_access(target, stored, &new).await?);
         errors.extend(self.authorization.check_claim_status(context, stored, &new).await?);
         if errors.is_empty() {
+            errors.extend(pod_certificate::check_status(write, &self.admission, stored, &new).await);
             errors.extend(check_param_access(&self.storage, &self.admission, &context.user, target, stored, &new).await);
         }
         if !errors.is_empty() {

@@ -17,49 +17,51 @@ pub(super) struct Graph {
     volumes: HashMap<String, (NamespacedName, Vec<NamespacedName>)>,
     /// For each secret that volumes use, the claims bound to those volumes.
     volume_secrets: HashMap<NamespacedName, Vec<NamespacedName>>,
-    /// Volume attachments and resource slices belong to one node each.
-    attachments: HashMap<String, String>,
-    slices: HashMap<String, String>,
+    /// The node of each object that names one in `spec.nodeName`, other than pods.
+    bound: HashMap<(ObjectKind, NamespacedName), String>,
+}
+
+/// The kinds in [`Graph::bound`].
+fn bound_kind(kind: &str) -> Option<ObjectKind> {
+    match kind {
+        "VolumeAttachment" => Some(ObjectKind::Attachment),
+        "ResourceSlice" => Some(ObjectKind::Slice),
+        "PodCertificateRequest" => Some(ObjectKind::CertificateRequest),
+        _ => None,
+    }
 }
 
 impl Graph {
     pub(super) fn apply(&mut self, kind: &str, object: &Value) {
         let (namespace, name) = (text(object, "metadata.namespace"), text(object, "metadata.name"));
-        match kind {
-            "Pod" => self.apply_pod(namespace, name, object),
-            "PersistentVolume" => self.apply_volume(name, object),
-            "VolumeAttachment" => {
-                self.attachments.insert(name.to_owned(), text(object, "spec.nodeName").to_owned());
-            }
-            "ResourceSlice" => {
-                self.slices.insert(name.to_owned(), text(object, "spec.nodeName").to_owned());
+        match (kind, bound_kind(kind)) {
+            ("Pod", _) => self.apply_pod(namespace, name, object),
+            ("PersistentVolume", _) => self.apply_volume(name, object),
+            (_, Some(kind)) => {
+                self.bound.insert((kind, (namespace.to_owned(), name.to_owned())), text(object, "spec.nodeName").to_owned());
             }
             _ => {}
         }
     }
 
     pub(super) fn remove(&mut self, kind: &str, namespace: &str, name: &str) {
-        match kind {
-            "Pod" => self.remove_pod(&(namespace.to_owned(), name.to_owned())),
-            "PersistentVolume" => self.remove_volume(name),
-            "VolumeAttachment" => {
-                self.attachments.remove(name);
-            }
-            "ResourceSlice" => {
-                self.slices.remove(name);
+        let key = (namespace.to_owned(), name.to_owned());
+        match (kind, bound_kind(kind)) {
+            ("Pod", _) => self.remove_pod(&key),
+            ("PersistentVolume", _) => self.remove_volume(name),
+            (_, Some(kind)) => {
+                self.bound.remove(&(kind, key));
             }
             _ => {}
         }
     }
 
     pub(super) fn has_path(&self, node: &str, kind: ObjectKind, namespace: &str, name: &str) -> bool {
-        match kind {
-            ObjectKind::Attachment => return self.attachments.get(name).is_some_and(|n| n == node),
-            ObjectKind::Slice => return self.slices.get(name).is_some_and(|n| n == node),
-            _ => {}
+        let key = (namespace.to_owned(), name.to_owned());
+        if matches!(kind, ObjectKind::Attachment | ObjectKind::Slice | ObjectKind::CertificateRequest) {
+            return self.bound.get(&(kind, key)).is_some_and(|own| own == node);
         }
         let Some(reached) = self.nodes.get(node) else { return false };
-        let key = (namespace.to_owned(), name.to_owned());
         let claim = |claim: &NamespacedName| reached.contains_key(&(ObjectKind::Claim, claim.clone()));
         match kind {
             ObjectKind::Volume => self.volumes.get(name).is_some_and(|(of, _)| claim(of)),

@@ -15,6 +15,7 @@ pub(super) enum ObjectKind {
     Pod,
     Attachment,
     Slice,
+    CertificateRequest,
 }
 
 /// A referenced object, in the namespace of the referrer.
@@ -40,6 +41,7 @@ pub(crate) const POD_PATHS: &[&str] = &[
     "spec.resourceClaims",
     "spec.serviceAccountName",
     "spec.volumes",
+    "status.extendedResourceClaimStatus",
     "status.phase",
     "status.resourceClaimStatuses",
 ];
@@ -58,6 +60,7 @@ pub(super) fn pod_references(pod: &Value) -> Vec<Reference> {
     for claim in list(pod, "spec.resourceClaims").iter().chain(list(pod, "status.resourceClaimStatuses")) {
         add(ObjectKind::ResourceClaim, text(claim, "resourceClaimName"));
     }
+    add(ObjectKind::ResourceClaim, text(pod, "status.extendedResourceClaimStatus.resourceClaimName"));
     for containers in ["spec.initContainers", "spec.containers", "spec.ephemeralContainers"] {
         for container in list(pod, containers) {
             for env in list(container, "env") {

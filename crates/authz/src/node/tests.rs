@@ -134,3 +134,31 @@ fn node_can_access_only_its_own_objects() {
         assert_eq!(authorizer.authorize(&request).allowed(), want, "{request:?}");
     }
 }
+
+#[test]
+fn a_node_creates_certificate_requests_and_reads_only_its_own() {
+    let mut authorizer = NodeAuthorizer::new();
+    authorizer.apply("PodCertificateRequest", &json!({"metadata": {"namespace": "a", "name": "r"}, "spec": {"nodeName": "n1"}}));
+    let (one, two) = (node("n1"), node("n2"));
+    let request = |user, verb| Attributes {
+        namespace: "a",
+        name: "r",
+        field_selector: "spec.nodeName=n1",
+        ..Attributes::resource(user, verb, "certificates.k8s.io", "podcertificaterequests")
+    };
+    for (verb, expected) in [("create", [true, true]), ("get", [true, false]), ("watch", [true, false]), ("delete", [false, false])] {
+        assert_eq!([&one, &two].map(|user| authorizer.authorize(&request(user, verb)).allowed()), expected, "{verb}");
+    }
+    assert!(!authorizer.authorize(&Attributes { subresource: "status", ..request(&one, "get") }).allowed());
+    authorizer.remove("PodCertificateRequest", "a", "r");
+    assert!(!authorizer.authorize(&request(&one, "get")).allowed());
+}
+
+#[test]
+fn a_node_reads_the_claim_for_a_pods_extended_resources() {
+    let (mut authorizer, mut pod, user) = (NodeAuthorizer::new(), pod(), node("n1"));
+    pod["status"] = json!({"extendedResourceClaimStatus": {"resourceClaimName": "c"}});
+    authorizer.apply("Pod", &pod);
+    let request = Attributes { namespace: "a", name: "c", ..Attributes::resource(&user, "get", "resource.k8s.io", "resourceclaims") };
+    assert!(authorizer.authorize(&request).allowed());
+}
