@@ -4,10 +4,12 @@ mod bootstrap_tokens;
 mod certificates;
 mod cluster_roles;
 mod legacy_tokens;
+mod pod_certificates;
 mod root_ca;
 mod service_account;
 #[cfg(test)]
 mod tests;
+mod trust_bundle;
 
 use k8s_openapi::api::core::v1::Namespace;
 use tricorn_client::{Change, Informer, Key, Kind, Queue};
@@ -18,8 +20,10 @@ use crate::framework::Manager;
 pub(crate) fn register(manager: &mut Manager) {
     manager.add("service-account-controller", service_account::run);
     manager.add("root-ca-cert-publisher", root_ca::run);
+    manager.add("kube-apiserver-serving-clustertrustbundle-publisher", trust_bundle::run);
     manager.add("clusterrole-aggregation-controller", cluster_roles::run);
     manager.add("certificate-controller", certificates::run);
+    manager.add("podcertificaterequestcleaner", pod_certificates::run_cleaner);
     manager.add("token-cleaner", bootstrap_tokens::run_cleaner);
     manager.add("bootstrap-signer", bootstrap_tokens::run_signer);
     manager.add("serviceaccount-token-controller", legacy_tokens::run);

@@ -1,9 +1,14 @@
 //! The controllers of this group under their roles.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use std::time::{Duration, SystemTime};
+
+use k8s_openapi::ByteString;
+use k8s_openapi::api::certificates::v1::{ClusterTrustBundle, PodCertificateRequest};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, ServiceAccount};
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use serde_json::json;
+use tricorn_pki::{Authority, PodKey};
 
 use crate::Config;
 use crate::framework::harness::Harness;
@@ -34,4 +39,38 @@ async fn an_aggregated_role_follows_the_roles_that_it_selects() {
     h.wait_for::<ClusterRole>("all", |role| json!(role.rules) == rules).await;
     h.patch::<ClusterRole>("part", json!({"metadata": {"labels": null}})).await;
     h.wait_for::<ClusterRole>("all", |role| role.rules.as_ref().is_none_or(Vec::is_empty)).await;
+}
+
+#[tokio::test]
+async fn the_serving_signer_has_one_bundle_with_the_current_ca() {
+    let [current, former] =
+        ["a", "b"].map(|name| Authority::create(name, SystemTime::now(), Duration::from_hours(1)).unwrap().certificate_pem().to_owned());
+    let config = Config { root_ca_pem: current.clone(), ..Config::default() };
+    let h = Harness::with_config(&["kube-apiserver-serving-clustertrustbundle-publisher"], config).await;
+    let name = format!("kubernetes.io:kube-apiserver-serving:{}", &tricorn_pki::sha256_hex(current.as_bytes())[..24]);
+    let is_current = |bundle: &ClusterTrustBundle| bundle.spec.trust_bundle == current;
+    h.wait_for(&name, is_current).await;
+    h.patch::<ClusterTrustBundle>(&name, json!({"spec": {"trustBundle": former}})).await;
+    h.wait_for(&name, is_current).await;
+
+    let (unrelated, outdated) = ("a.io:b:c", "kubernetes.io:kube-apiserver-serving:former");
+    for (name, signer) in [(unrelated, "a.io/b"), (outdated, "kubernetes.io/kube-apiserver-serving")] {
+        h.create::<ClusterTrustBundle>(json!({"metadata": {"name": name}, "spec": {"signerName": signer, "trustBundle": former}})).await;
+    }
+    h.wait_gone::<ClusterTrustBundle>(outdated).await;
+    h.wait_idle().await;
+    assert_eq!(h.list::<ClusterTrustBundle>().await.len(), 2);
+}
+
+#[tokio::test]
+async fn a_pod_certificate_request_is_deleted_after_fifteen_minutes() {
+    let h = Harness::start(&["podcertificaterequestcleaner"]).await;
+    let stub = ByteString(PodKey::generate("ED25519").unwrap().stub_request);
+    let spec = json!({"signerName": "a.io/b", "podName": "p", "podUID": "1", "serviceAccountName": "s", "serviceAccountUID": "2",
+        "nodeName": "n", "nodeUID": "3", "stubPKCS10Request": stub});
+    h.create::<PodCertificateRequest>(json!({"metadata": {"name": "r"}, "spec": spec})).await;
+    h.advance(Duration::from_mins(14)).await;
+    assert!(h.get::<PodCertificateRequest>("r").await.is_some());
+    h.advance(Duration::from_mins(1)).await;
+    h.wait_gone::<PodCertificateRequest>("r").await;
 }
