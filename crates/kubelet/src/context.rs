@@ -61,7 +61,7 @@ pub struct Context {
     pub client: kube::Client,
     /// The event recorder.
     pub recorder: Recorder,
-    /// ConfigMaps, Secrets, tokens.
+    /// ConfigMaps, Secrets, tokens, trust bundles and pod certificates.
     pub objects: ObjectCache,
     /// The pods' volumes.
     pub volumes: VolumeManager,
@@ -108,7 +108,7 @@ impl Context {
     ) -> Result<Self> {
         let machine = Machine::detect(&config);
         Ok(Self {
-            objects: ObjectCache::new(&config, client.clone()),
+            objects: ObjectCache::new(&config, client.clone(), recorder.clone()),
             volumes: VolumeManager::new(&config)?,
             features: NodeFeatures::detect(&config, &runtime),
             sources: Sources::new(&config)?,

@@ -1,33 +1,41 @@
 //! The ConfigMaps, Secrets and tokens that the node's pods use. They are watched, so that changes reach volumes at once, and checkpointed,
-//! so that containers can restart while the API is unavailable.
+//! so that containers can restart while the API is unavailable. Trust bundles and pod certificates are only kept in memory.
 
+mod certificates;
+mod on_demand;
 mod store;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod trust_bundles;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
+use k8s_openapi::api::core::v1::{ClusterTrustBundleProjection, ConfigMap, Pod, Secret};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
+use tricorn_client::Recorder;
 use tricorn_net::Backoff;
 
 use crate::pod::{env, spec};
 use crate::pod_manager::Pods;
 use crate::sources::checkpoints::Checkpoints;
-use crate::volumes::payload::Objects;
+use crate::volumes::payload::{Credentials, Objects};
+use certificates::Certificates;
 use store::Store;
 use tokens::Tokens;
+use trust_bundles::TrustBundles;
 
 /// The kubelet has one HTTP/2 connection, on which a server allows 1,000 streams. Beyond that, its other requests would queue forever.
 const MAX_WATCHES: usize = 700;
 /// How long the API may take when there is a cached value to fall back on.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a volume waits for the first list of trust bundles, or for a first certificate. Then it fails, and is retried when they arrive.
+const FIRST_ANSWER_WAIT: Duration = Duration::from_secs(5);
 /// The Node authorizer may see a pod's binding later than the kubelet does, and denies requests for its objects until then.
 const DENIAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 const DENIAL_RETRIES: u32 = 7;
@@ -41,6 +49,18 @@ struct Shared {
     changed: Notify,
 }
 
+impl Shared {
+    fn new(client: kube::Client) -> Arc<Self> {
+        Arc::new(Self { client, watches: Semaphore::new(MAX_WATCHES), changed_pods: Mutex::default(), changed: Notify::new() })
+    }
+
+    /// Has the volumes of the pods with these UIDs refreshed.
+    fn report_change(&self, uids: impl IntoIterator<Item = String>) {
+        self.changed_pods.lock().extend(uids);
+        self.changed.notify_one();
+    }
+}
+
 /// Fetches objects from the API, and caches each as long as a pod uses it.
 pub struct ObjectCache {
     shared: Arc<Shared>,
@@ -48,22 +68,25 @@ pub struct ObjectCache {
     config_maps: Arc<Store<ConfigMap>>,
     secrets: Arc<Store<Secret>>,
     tokens: Tokens,
+    trust_bundles: TrustBundles,
+    certificates: Certificates,
 }
 
 impl ObjectCache {
     /// A cache with what the previous kubelet has checkpointed.
-    pub fn new(config: &crate::KubeletConfig, client: kube::Client) -> Self {
+    pub fn new(config: &crate::KubeletConfig, client: kube::Client, recorder: Recorder) -> Self {
         let checkpoints = Checkpoints::new(config.checkpoints_dir());
         let confidential = checkpoints.is_in_memory().then(|| checkpoints.clone());
         if confidential.is_none() {
             tracing::warn!(path = %config.run_dir.display(), "--run-dir is not on a tmpfs, so Secrets and tokens are not checkpointed");
         }
-        let watches = Semaphore::new(MAX_WATCHES);
-        let shared = Arc::new(Shared { client: client.clone(), watches, changed_pods: Mutex::default(), changed: Notify::new() });
+        let shared = Shared::new(client.clone());
         Self {
             config_maps: Store::new(shared.clone(), Some(checkpoints.clone())),
             secrets: Store::new(shared.clone(), confidential.clone()),
             tokens: Tokens::new(client, confidential),
+            trust_bundles: TrustBundles::new(shared.clone()),
+            certificates: Certificates::new(shared.clone(), &config.node_name, recorder),
             shared,
             checkpoints,
         }
@@ -74,6 +97,13 @@ impl ObjectCache {
         self.config_maps.evict_unused(&is_user);
         self.secrets.evict_unused(&is_user);
         self.tokens.evict_unused(&is_user);
+        self.trust_bundles.evict_unused(&is_user);
+        self.certificates.evict_unused(&is_user);
+    }
+
+    /// The number of `podCertificate` projections, by signer and by upstream's name of their state.
+    pub fn certificate_counts(&self) -> BTreeMap<(String, &'static str), u64> {
+        self.certificates.counts()
     }
 
     /// Caches the objects in the environment of a pod that already runs. Nothing else would read them before a container restarts.
@@ -148,5 +178,13 @@ impl Objects for ObjectCache {
 
     async fn token(&self, pod: &Pod, audience: Option<&str>, seconds: i64) -> Result<String, String> {
         self.tokens.get(pod, audience, seconds).await
+    }
+
+    async fn trust_anchors(&self, pod: &Pod, source: &ClusterTrustBundleProjection) -> Result<String, String> {
+        self.trust_bundles.get(pod, source).await
+    }
+
+    async fn credentials(&self, pod: &Pod, volume: &str, index: usize) -> Result<Credentials, String> {
+        self.certificates.get(pod, volume, index).await
     }
 }

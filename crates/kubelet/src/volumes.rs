@@ -87,12 +87,13 @@ pub async fn run(context: Arc<Context>, stop: CancellationToken) {
     stop.run_until_cancelled(csi::run(&context)).await;
 }
 
-/// The pod with only those volumes that hold a service account token.
-pub fn with_tokens_only(pod: &Pod) -> Pod {
+/// The pod with only those volumes that hold a service account token or a pod certificate.
+pub fn with_credentials_only(pod: &Pod) -> Pod {
     let mut pod = pod.clone();
     if let Some(volumes) = pod.spec.as_mut().and_then(|spec| spec.volumes.as_mut()) {
         volumes.retain(|volume| {
-            volume.projected.iter().flat_map(|it| it.sources.iter().flatten()).any(|source| source.service_account_token.is_some())
+            let mut sources = volume.projected.iter().flat_map(|it| it.sources.iter().flatten());
+            sources.any(|source| source.service_account_token.is_some() || source.pod_certificate.is_some())
         });
     }
     pod

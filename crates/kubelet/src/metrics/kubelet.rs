@@ -102,4 +102,8 @@ async fn write_volumes(out: &mut Exposition, context: &Arc<Context>) {
         metric.sample(&[("plugin_name", &plugin), ("state", "desired_state_of_world")], count.desired);
         metric.sample(&[("plugin_name", &plugin), ("state", "actual_state_of_world")], count.actual);
     }
+    let mut metric = out.gauge("kubelet_podcertificate_states", "The podCertificate projections of pods");
+    for ((signer, state), count) in context.objects.certificate_counts() {
+        metric.sample(&[("signer_name", &signer), ("state", state)], count);
+    }
 }

@@ -160,8 +160,7 @@ impl<K: Kind> Store<K> {
         entry.generation += 1;
         self.save(key);
         self.ensure_watch(key, entry);
-        self.shared.changed_pods.lock().extend(entry.users.keys().cloned());
-        self.shared.changed.notify_one();
+        self.shared.report_change(entry.users.keys().cloned());
     }
 
     fn save(self: &Arc<Self>, key: &Key) {

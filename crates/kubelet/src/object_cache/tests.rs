@@ -14,7 +14,7 @@ fn config_map(name: &str, value: &str, immutable: bool) -> Value {
 fn cache(root: &tempfile::TempDir, api: &FakeApi) -> ObjectCache {
     let config = crate::testing::config(root.path());
     std::fs::create_dir_all(config.checkpoints_dir()).unwrap();
-    ObjectCache::new(&config, api.client())
+    ObjectCache::new(&config, api.client(), Recorder::silent())
 }
 
 async fn value(cache: &ObjectCache, uid: &str, name: &str) -> Option<String> {
@@ -117,4 +117,57 @@ async fn secrets_and_tokens_are_checkpointed_only_in_memory() {
     cache.checkpoints.flush();
     let kinds = std::fs::read_dir(crate::testing::config(root.path()).checkpoints_dir()).unwrap().count();
     assert_eq!(kinds, if cache.checkpoints.is_in_memory() { 2 } else { 0 });
+}
+
+fn anchor(content: &str) -> String {
+    format!("-----BEGIN CERTIFICATE-----\n{content}\n-----END CERTIFICATE-----\n")
+}
+
+fn put_bundle(api: &FakeApi, name: &str, signer: &str, state: &str, anchors: &[&str]) {
+    let pem: String = anchors.iter().map(|content| format!("a comment\n{}", anchor(content))).collect();
+    let metadata = json!({"name": name, "labels": {"state": state}});
+    api.put("clustertrustbundles", json!({"metadata": metadata, "spec": {"signerName": signer, "trustBundle": pem}}));
+}
+
+async fn anchors(cache: &ObjectCache, uid: &str, source: Value) -> Result<String, String> {
+    cache.trust_anchors(&pod(uid), &serde_json::from_value(source).unwrap()).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn trust_bundles_are_selected_by_name_or_by_signer_and_labels() {
+    let (root, api) = (tempfile::tempdir().unwrap(), FakeApi::default());
+    let cache = cache(&root, &api);
+    put_bundle(&api, "one", "a.io/b", "live", &["BBBB", "AAAA"]);
+    put_bundle(&api, "two", "a.io/b", "old", &["BBBB", "CCCC"]);
+    put_bundle(&api, "three", "a.io/other", "live", &["DDDD"]);
+    for (source, expected) in [
+        (json!({"name": "three"}), Some("DDDD")),
+        (json!({"signerName": "a.io/b", "labelSelector": {}}), Some("AAAA BBBB CCCC")),
+        (json!({"signerName": "a.io/b", "labelSelector": {"matchLabels": {"state": "live"}}}), Some("AAAA BBBB")),
+        (json!({"signerName": "a.io/b"}), None),
+        (json!({"name": "four"}), None),
+        (json!({"name": "four", "optional": true}), Some("")),
+    ] {
+        let expected = expected.map(|all| all.split_whitespace().map(anchor).collect::<String>());
+        assert_eq!(anchors(&cache, "a", source.clone()).await.ok(), expected, "{source}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn trust_bundles_are_watched_while_a_pod_uses_them_and_a_change_reaches_only_its_users() {
+    let (root, api) = (tempfile::tempdir().unwrap(), FakeApi::default());
+    let cache = cache(&root, &api);
+    let live = json!({"signerName": "a.io/b", "labelSelector": {"matchLabels": {"state": "live"}}, "optional": true});
+    api.fail_with(Some(404));
+    assert!(anchors(&cache, "a", live.clone()).await.is_err(), "unknown is not the same as absent");
+    api.fail_with(None);
+    until("they are watched", || api.open_watches() == 1).await;
+    assert!(anchors(&cache, "b", json!({"name": "other"})).await.is_err());
+    for (state, expected) in [("live", anchor("AAAA")), ("old", String::new())] {
+        put_bundle(&api, "one", "a.io/b", state, &["AAAA"]);
+        assert_eq!(changed_pods(&cache).await, ["a"]);
+        assert_eq!(anchors(&cache, "a", live.clone()).await, Ok(expected));
+    }
+    cache.evict_unused(|_| false);
+    until("the watch has ended", || api.open_watches() == 0).await;
 }

@@ -70,7 +70,7 @@ impl FakeApi {
         });
     }
 
-    fn objects(&self, resource: &str) -> BTreeMap<String, Value> {
+    pub fn objects(&self, resource: &str) -> BTreeMap<String, Value> {
         let mut objects = BTreeMap::new();
         for (_, event, object) in self.history.borrow().iter().filter(|(own, ..)| own == resource) {
             let name = object["metadata"]["name"].as_str().unwrap().to_owned();
@@ -89,7 +89,10 @@ impl FakeApi {
         let query: BTreeMap<_, _> = url::form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()).into_owned().collect();
         let only = query.get("fieldSelector").and_then(|selector| selector.strip_prefix("metadata.name=")).map(str::to_owned);
         let is_selected = move |object: &Value| only.as_ref().is_none_or(|name| object["metadata"]["name"] == *name);
-        let path: Vec<&str> = head.uri.path().split('/').skip(3).collect();
+        let path: Vec<&str> = head.uri.path().split('/').skip_while(|part| *part != "v1").skip(1).collect();
+        if let Some(prefix) = body["metadata"]["generateName"].as_str().filter(|_| body["metadata"]["name"].is_null()) {
+            body["metadata"]["name"] = format!("{prefix}{}", self.history.borrow().len()).into();
+        }
         let response = match (&head.method, if let ["namespaces", _, rest @ ..] = &path[..] { rest } else { &path[..] }) {
             (&Method::GET, [resource]) if query.contains_key("watch") => {
                 let start = (self.history.subscribe(), query["resourceVersion"].parse::<usize>().unwrap(), Arc::downgrade(&self.watches));

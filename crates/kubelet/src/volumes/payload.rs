@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
-    ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, Secret, ServiceAccountTokenProjection, Volume, VolumeProjection,
+    ClusterTrustBundleProjection, ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, PodCertificateProjection, Secret,
+    ServiceAccountTokenProjection, Volume, VolumeProjection,
 };
 
 use super::atomic::{File, Files};
@@ -24,6 +25,19 @@ pub trait Objects: Send + Sync {
     async fn secret(&self, pod: &Pod, name: &str) -> Result<Option<Secret>, String>;
     /// A token of the pod's service account, fresh enough to be used.
     async fn token(&self, pod: &Pod, audience: Option<&str>, seconds: i64) -> Result<String, String>;
+    /// The certificates (PEM) of the ClusterTrustBundles that a projection selects.
+    async fn trust_anchors(&self, pod: &Pod, source: &ClusterTrustBundleProjection) -> Result<String, String>;
+    /// The credentials of the `podCertificate` at `index` among the sources of the pod's volume.
+    async fn credentials(&self, pod: &Pod, volume: &str, index: usize) -> Result<Credentials, String>;
+}
+
+/// A pod's private key and its certificate.
+#[derive(Clone)]
+pub struct Credentials {
+    /// The key, as PEM.
+    pub key: String,
+    /// The certificate and its intermediates, as PEM.
+    pub chain: String,
 }
 
 /// Data by key.
@@ -63,8 +77,12 @@ pub(super) async fn files(
         projector.downward(source.items.iter().flatten(), mode, &mut out)?;
     } else if let Some(source) = &volume.projected {
         let mode = source.default_mode.unwrap_or(DEFAULT_MODE);
-        for projection in source.sources.iter().flatten() {
-            projector.projection(projection, mode, &mut out).await?;
+        for (index, projection) in source.sources.iter().flatten().enumerate() {
+            if let Some(source) = &projection.pod_certificate {
+                projector.certificate(source, &objects.credentials(pod, &volume.name, index).await?, mode, &mut out)?;
+            } else {
+                projector.projection(projection, mode, &mut out).await?;
+            }
         }
     }
     Ok(out.files)
@@ -148,6 +166,9 @@ impl Projector<'_> {
             self.downward(source.items.iter().flatten(), mode, out)
         } else if let Some(source) = &projection.service_account_token {
             self.token(source, mode, out).await
+        } else if let Some(source) = &projection.cluster_trust_bundle {
+            let anchors = self.objects.trust_anchors(self.pod, source).await?;
+            out.add(source.path.clone(), self.identity_file(anchors, mode))
         } else if *projection == VolumeProjection::default() {
             // The API server has dropped an unknown source, with a warning.
             Ok(())
@@ -159,14 +180,40 @@ impl Projector<'_> {
     async fn token(&self, source: &ServiceAccountTokenProjection, mode: i32, out: &mut Payload<'_>) -> Result<(), String> {
         let seconds = source.expiration_seconds.unwrap_or(3600);
         let token = self.objects.token(self.pod, source.audience.as_deref(), seconds).await?;
+        out.add(source.path.clone(), self.identity_file(token, mode))
+    }
+
+    fn certificate(
+        &self,
+        source: &PodCertificateProjection,
+        credentials: &Credentials,
+        mode: i32,
+        out: &mut Payload<'_>,
+    ) -> Result<(), String> {
+        let Credentials { key, chain } = credentials;
+        let files = [
+            (&source.credential_bundle_path, format!("{key}{chain}")),
+            (&source.key_path, key.clone()),
+            (&source.certificate_chain_path, chain.clone()),
+        ];
+        for (path, text) in files {
+            if let Some(path) = path.clone().filter(|path| !path.is_empty()) {
+                out.add(path, self.identity_file(text, mode))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The file of a token, a certificate or a trust bundle. If the pod says who reads it, no one else can.
+    fn identity_file(&self, text: String, mode: i32) -> File {
         let owner = only_user(self.pod);
         // With an fsGroup, the group gets read access when the file is written.
         let mode = if owner.is_some() || FsGroup::of(self.pod).is_some() { 0o600 } else { mode as u32 };
-        out.add(source.path.clone(), File { bytes: token.into_bytes(), mode, owner })
+        File { bytes: text.into_bytes(), mode, owner }
     }
 }
 
-/// The user that all containers run as, if there is one. That user owns the token file.
+/// The user that all containers run as, if there is one. That user owns tokens, certificates and trust bundles.
 fn only_user(pod: &Pod) -> Option<u32> {
     let spec = pod.spec.as_ref()?;
     let of_pod = spec.security_context.as_ref().and_then(|context| context.run_as_user);

@@ -39,13 +39,14 @@ async fn refresh(context: Arc<Context>, shared: Arc<Shared>, mut delay: Duration
         let _ = tokio::time::timeout(delay, shared.refresh.notified()).await;
         let _volumes = shared.volume_lock.lock().await;
         let Some(latest) = shared.snapshot() else { return };
-        // A terminating pod may run for hours and still needs its token. Its ConfigMaps and Secrets may already be deleted.
-        let tokens_only = latest.pod.metadata.deletion_timestamp.is_some().then(|| Box::new(crate::volumes::with_tokens_only(&latest.pod)));
-        let pod = tokens_only.as_deref().unwrap_or(&latest.pod);
+        // A terminating pod may run for hours and still needs its credentials. Its ConfigMaps and Secrets may already be deleted.
+        let credentials_only =
+            latest.pod.metadata.deletion_timestamp.is_some().then(|| Box::new(crate::volumes::with_credentials_only(&latest.pod)));
+        let pod = credentials_only.as_deref().unwrap_or(&latest.pod);
         (delay, failures) = match Box::pin(start::set_up_volumes(&context, pod, latest.observed.addresses())).await {
             Ok(_) => (REFRESH_INTERVAL, 0),
             Err(failed) => {
-                if failures == 0 && tokens_only.is_none() {
+                if failures == 0 && credentials_only.is_none() {
                     tracing::warn!(pod = spec::display(pod), error = failed.message, "failed to refresh a pod's volumes; retrying");
                 }
                 (RETRY_DELAYS.delay(failures), failures.saturating_add(1))

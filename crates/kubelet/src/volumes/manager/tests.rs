@@ -1,9 +1,10 @@
 //! The volume manager against a fake API server and a real file system.
 
-use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use k8s_openapi::api::core::v1::{ClusterTrustBundleProjection, ConfigMap, Secret};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::volumes::payload::Credentials;
 use crate::volumes::testing::{FakeApi, FakePrograms, bind, mode_and_group, names, pod, pod_with_claim, private_mounts, read, write};
 use crate::volumes::{VolumeKind, container, set_mode};
 
@@ -30,6 +31,14 @@ impl Objects for Fixture {
 
     async fn token(&self, _pod: &Pod, _audience: Option<&str>, _seconds: i64) -> Result<String, String> {
         Err("no tokens".into())
+    }
+
+    async fn trust_anchors(&self, _pod: &Pod, _source: &ClusterTrustBundleProjection) -> Result<String, String> {
+        Err("no trust bundles".into())
+    }
+
+    async fn credentials(&self, _pod: &Pod, _volume: &str, _index: usize) -> Result<Credentials, String> {
+        Err("no certificates".into())
     }
 }
 

@@ -9,7 +9,7 @@ use crate::volumes::{MountedVolume, VolumeKind, atomic, io_failed, mount, payloa
 
 pub(super) struct Projected {
     directory_name: &'static str,
-    /// Secrets and tokens never reach the disk.
+    /// Secrets, tokens and private keys never reach the disk.
     in_memory: bool,
 }
 
