@@ -15,10 +15,13 @@ pub fn reset_fields(resource: &str, subresource: &str, has_status: bool) -> Fiel
         // In these newer kinds, a status write cannot change metadata.
         (
             "apiservices"
+            | "devicetaintrules"
             | "flowschemas"
+            | "podcertificaterequests"
             | "prioritylevelconfigurations"
             | "resourceclaims"
             | "servicecidrs"
+            | "storageversionmigrations"
             | "validatingadmissionpolicies"
             | "volumeattachments",
             "status",

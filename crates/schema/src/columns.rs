@@ -23,7 +23,10 @@ pub fn table(group: &str, kind: &str, objects: &[&Value], now: Timestamp) -> Val
     let texts = descriptions::descriptions(group, kind);
     let definitions: Vec<Value> = columns.iter().map(|column| column.definition(&texts)).collect();
     let is_pod = (group, kind) == ("", "Pod");
-    let rows: Vec<Value> = objects.iter().map(|object| row(columns, is_pod, object, now)).collect();
+    let mut rows: Vec<Value> = objects.iter().map(|object| row(columns, is_pod, object, now)).collect();
+    if (group, kind) == ("storage.k8s.io", "StorageClass") {
+        storage::mark_effective_default(objects, &mut rows);
+    }
     json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {}, "columnDefinitions": definitions, "rows": rows})
 }
 

@@ -42,7 +42,6 @@ fn after_table(group: &str, kind: &str, object: &mut Value) {
                 pods::spec(spec);
                 pods::pod_only(spec);
             }
-            pods::pod_level_resources(object);
         }
         ("apps", "Deployment") => workloads::deployment(object),
         ("apps", "DaemonSet") => workloads::daemon_set(object),

@@ -11,7 +11,7 @@ use crate::rest::pipeline::checks::{check_namespace, precondition_failed};
 use http::StatusCode;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use tricorn_meta::{FieldError, FieldPath, Status};
+use tricorn_meta::{FieldError, FieldPath, Status, names};
 use tricorn_registry::{Object, UpdateAction};
 
 /// Binds the pod that the Binding names. `handler` is that of pods or of `bindings`.
@@ -47,6 +47,8 @@ fn check(binding: &Value, target: Target<'_>) -> Result<(), Status> {
     }
     if node.is_empty() {
         errors.push(FieldError::required(&FieldPath::new("target.name"), ""));
+    } else if errors.is_empty() {
+        errors.extend(names::dns1123_subdomain(node).into_iter().map(|why| FieldError::invalid(&FieldPath::new("target.name"), node, why)));
     }
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid("", "Binding", target.name, errors)) }
 }

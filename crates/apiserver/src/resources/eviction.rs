@@ -113,6 +113,20 @@ fn budget_violation(why: String, retry_after_seconds: u32) -> Status {
     Status::custom(429, Reason::TooManyRequests, message, Some(details))
 }
 
+/// The 403 for a budget whose status allows no decision. Clients tell it from a denied permission by its cause.
+fn invalid_budget(name: &str, why: &str, cause: &str) -> Status {
+    let message = format!("The disruption budget {name} does not allow evicting pods currently: {cause}");
+    let causes = vec![StatusCause { reason: "DisruptionBudget".to_owned(), message, ..StatusCause::default() }];
+    let (group, kind) = ("policy".to_owned(), "poddisruptionbudget".to_owned());
+    let message = format!("{kind}.{group} {name:?} is forbidden: {why}");
+    Status::custom(
+        403,
+        Reason::Forbidden,
+        message,
+        Some(StatusDetails { name: name.to_owned(), group, kind, causes, ..StatusDetails::default() }),
+    )
+}
+
 /// The error while the disruption controller is behind. Upstream suggests 10 seconds; this controller needs far less than one.
 fn still_processing(budget: &str) -> Status {
     budget_violation(format!("The disruption budget {budget} is still being processed by the server."), 1)
@@ -138,11 +152,11 @@ fn disrupted(budget: &Object, pod: &str) -> Result<Value, Status> {
     }
     let allowed = number(&status["disruptionsAllowed"]);
     if allowed < 0 {
-        return Err(Status::forbidden("policy", "poddisruptionbudgets", name, "pdb disruptions allowed is negative"));
+        return Err(invalid_budget(name, "pdb disruptions allowed is negative", "pdb disruptions allowed is negative"));
     }
     if status["disruptedPods"].as_object().is_some_and(|pods| pods.len() > MAX_DISRUPTED_PODS) {
         let why = "DisruptedPods map too big - too many evictions not confirmed by PDB controller";
-        return Err(Status::forbidden("policy", "poddisruptionbudgets", name, why));
+        return Err(invalid_budget(name, why, "too many pending evictions not confirmed by PDB controller"));
     }
     if allowed == 0 {
         return Err(budget_violation(exhausted(name, status), 0));

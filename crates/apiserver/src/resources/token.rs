@@ -47,7 +47,7 @@ pub(super) async fn serve(
     let account = pipeline.storage.registry.read(&handler.stored, target.namespace, target.name).await?;
     let seconds = |review: &Value| review["spec"]["expirationSeconds"].as_i64().unwrap_or(DEFAULT_SECONDS);
     review["spec"]["expirationSeconds"] = seconds(&review).into();
-    let validate = |review: &mut Value| check(target, object_meta::text(review, "name"), seconds(review));
+    let validate = |review: &mut Value| check(target, review, seconds(review));
     let mut review = pipeline.admission.admit_unstored(context, target, &parameters, review, validate).await?;
     let mut seconds = seconds(&review);
     let requested: Vec<String> =
@@ -93,11 +93,17 @@ pub(super) async fn serve(
     respond::value(context, StatusCode::CREATED, &review)
 }
 
-fn check(target: Target<'_>, name: &str, seconds: i64) -> Result<(), Status> {
+fn check(target: Target<'_>, review: &Value, seconds: i64) -> Result<(), Status> {
+    let (name, attestations) = (object_meta::text(review, "name"), &review["spec"]["attestations"]);
     let path = FieldPath::new("spec.expirationSeconds");
     let error = match seconds {
         _ if !name.is_empty() && name != target.name => {
             FieldError::invalid(&FieldPath::new("metadata.name"), name, "must match the service account name if specified")
+        }
+        // Tokens that are bound to webhook configurations are an alpha feature.
+        _ if attestations.as_object().is_some_and(|given| !given.is_empty()) => {
+            let why = "attestations may only be specified with a webhook bound object reference";
+            FieldError::invalid(&FieldPath::new("spec.attestations"), attestations.clone(), why)
         }
         MIN_SECONDS..=MAX_SECONDS => return Ok(()),
         ..MIN_SECONDS => FieldError::invalid(&path, seconds, "may not specify a duration less than 10 minutes"),

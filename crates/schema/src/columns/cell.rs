@@ -129,12 +129,15 @@ pub(super) fn first_three(items: &[String], count: usize, nothing: &str) -> Stri
     }
 }
 
-/// The name of a class, marked as the default if one of `annotations` is `true`.
+/// Whether one of `annotations` is `true`.
+pub(super) fn is_default_class(class: &Value, annotations: &[&str]) -> bool {
+    annotations.iter().any(|key| class["metadata"]["annotations"][key] == "true")
+}
+
+/// The name of a class, marked if it is the default.
 pub(super) fn class_name(class: &Value, annotations: &[&str]) -> String {
-    let given = get(class, "metadata.annotations");
-    let default = annotations.iter().any(|key| given.and_then(|given| given.get(key)).and_then(Value::as_str) == Some("true"));
     let name = text(class, "metadata.name");
-    if default { format!("{name} (default)") } else { name.to_owned() }
+    if is_default_class(class, annotations) { format!("{name} (default)") } else { name.to_owned() }
 }
 
 /// `a=b,c=d`, or `<none>`. Whole terms are sorted, so `a-b=c` comes before `a=b`.

@@ -1,9 +1,11 @@
 //! Columns of PersistentVolumes, claims and storage kinds.
 
+use std::cmp::Reverse;
+
 use serde_json::Value;
 use tricorn_meta::json::{get, list, text};
 
-use super::cell::{Cell, Column, class_name, col, display_value, joined, wide};
+use super::cell::{Cell, Column, class_name, col, display_value, is_default_class, joined, wide};
 
 pub(super) const VOLUME: &[Column] = &[
     col("Name", Cell::Name),
@@ -31,14 +33,20 @@ pub(super) const CLAIM: &[Column] = &[
     wide("VolumeMode", Cell::Computed(|o, _| or_unset(o, "spec.volumeMode"))),
 ];
 
+/// The annotations that make a StorageClass the default.
+const DEFAULT_CLASS: [&str; 2] = ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
+
+/// Of several default classes, marks only the one that new claims get: the newest, and among those the first by name.
+pub(super) fn mark_effective_default(classes: &[&Value], rows: &mut [Value]) {
+    let defaults = classes.iter().zip(rows).filter(|(class, _)| is_default_class(class, &DEFAULT_CLASS));
+    let effective = defaults.min_by_key(|&(class, _)| (Reverse(text(class, "metadata.creationTimestamp")), text(class, "metadata.name")));
+    if let Some((class, row)) = effective {
+        row["cells"][0] = class_name(class, &DEFAULT_CLASS).into();
+    }
+}
+
 pub(super) const CLASS: &[Column] = &[
-    col(
-        "Name",
-        Cell::Computed(|o, _| {
-            class_name(o, &["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"])
-        }),
-    )
-    .format("name"),
+    col("Name", Cell::Name),
     col("Provisioner", Cell::TextOrEmpty("provisioner")),
     col("ReclaimPolicy", Cell::TextOrEmpty("reclaimPolicy")),
     col("VolumeBindingMode", Cell::TextOrEmpty("volumeBindingMode")),

@@ -426,3 +426,14 @@ fn every_column_is_described() {
     let scale = table("autoscaling", "Scale", &[], now());
     assert!(scale["columnDefinitions"].as_array().unwrap().iter().all(|column| column["description"] != ""), "{scale}");
 }
+
+#[test]
+fn only_the_effective_default_class_is_marked() {
+    let class = |name: &str, day: u8, is_default: bool| {
+        let annotations = json!({"storageclass.kubernetes.io/is-default-class": is_default.to_string()});
+        json!({"metadata": {"name": name, "creationTimestamp": format!("2026-01-0{day}T00:00:00Z"), "annotations": annotations}})
+    };
+    let classes = [&class("a", 1, true), &class("b", 2, true), &class("c", 2, true), &class("d", 3, false)];
+    let table = table("storage.k8s.io", "StorageClass", &classes, Timestamp::from_seconds(0));
+    assert_eq!([0, 1, 2, 3].map(|row| &table["rows"][row]["cells"][0]), ["a", "b (default)", "c", "d"]);
+}

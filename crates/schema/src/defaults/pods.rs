@@ -3,7 +3,6 @@
 use serde_json::{Map, Value, json};
 
 use super::set_if_missing;
-use crate::usage::containers_total;
 
 /// The lists of containers in the spec of a pod.
 pub(crate) const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
@@ -103,33 +102,5 @@ fn requests_from_limits(spec: &mut Value) {
                 limits.into_iter().for_each(|(name, amount)| set_if_missing(requests, &name, || amount));
             }
         }
-    }
-}
-
-/// Completes pod-level resources, like upstream's `defaultHugePagePodLimits` and `defaultPodRequests`. Huge page limits default to the
-/// containers' total. If the pod has limits, its requests default to the containers' total, or else to its limits.
-pub(super) fn pod_level_resources(pod: &mut Value) {
-    let given = |part: &str| pod.pointer(&format!("/spec/resources/{part}")).and_then(Value::as_object).cloned().unwrap_or_default();
-    let (mut requests, mut limits) = (given("requests"), given("limits"));
-    if requests.is_empty() && limits.is_empty() {
-        return;
-    }
-    let is_huge = |name: &str| name.starts_with("hugepages-");
-    let is_plain = |name: &str| matches!(name, "cpu" | "memory");
-    for (name, amount) in containers_total(&pod["spec"], "limits") {
-        if is_huge(&name) && !requests.contains_key(&name) {
-            set_if_missing(&mut limits, &name, || amount.to_string().into());
-        }
-    }
-    if !limits.is_empty() {
-        for (name, amount) in containers_total(&pod["spec"], "requests").iter().filter(|(name, _)| is_plain(name)) {
-            set_if_missing(&mut requests, name, || amount.to_string().into());
-        }
-        for (name, amount) in limits.iter().filter(|(name, _)| is_plain(name) || is_huge(name)) {
-            set_if_missing(&mut requests, name, || amount.clone());
-        }
-    }
-    for (part, amounts) in [("requests", requests), ("limits", limits)].into_iter().filter(|(_, amounts)| !amounts.is_empty()) {
-        pod["spec"]["resources"][part] = amounts.into();
     }
 }

@@ -80,25 +80,6 @@ fn zero_values_are_defaulted() {
 }
 
 #[test]
-fn pod_level_resources_are_completed() {
-    let asks = json!({"requests": {"cpu": "1"}, "limits": {"hugepages-2Mi": "4Mi"}});
-    for (given, expected) in [
-        (
-            json!({"limits": {"cpu": "3", "memory": "1Gi"}}),
-            json!({"limits": {"cpu": "3", "memory": "1Gi", "hugepages-2Mi": "8Mi"},
-                "requests": {"cpu": "2", "memory": "1Gi", "hugepages-2Mi": "8Mi"}}),
-        ),
-        (json!({"requests": {"cpu": "2", "hugepages-2Mi": "8Mi"}}), json!({"requests": {"cpu": "2", "hugepages-2Mi": "8Mi"}})),
-        (json!({}), json!({})),
-    ] {
-        let container = |name: &str| json!({"name": name, "image": "a:1", "resources": asks});
-        let mut pod = json!({"spec": {"resources": given, "overhead": {"cpu": "1"}, "containers": [container("a"), container("b")]}});
-        apply_defaults("", "Pod", &mut pod);
-        assert_eq!(pod["spec"]["resources"], expected);
-    }
-}
-
-#[test]
 fn services_depend_on_their_type() {
     let mut service = json!({"spec": {"type": "NodePort", "ports": [{"port": 80}], "sessionAffinity": "ClientIP"}});
     apply_defaults("", "Service", &mut service);

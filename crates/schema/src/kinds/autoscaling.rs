@@ -22,12 +22,10 @@ pub(super) fn validate_disruption_budget(spec: &Field<'_>, errors: &mut ErrorLis
 /// Validates an autoscaler.
 pub(super) fn validate_autoscaler(spec: &Field<'_>, errors: &mut ErrorList) {
     let (low, high) = (spec.get("minReplicas"), spec.get("maxReplicas"));
-    if low.int().is_some_and(|n| n < 1) {
-        low.invalid("must be greater than or equal to 1", errors);
-    }
+    low.check_non_negative(errors);
     let max = high.int().unwrap_or(0);
     match max {
-        0 => high.required("must be set and greater than 0", errors),
+        0 => high.required("", errors),
         n if n < 0 => high.invalid("must be greater than or equal to 1", errors),
         _ => {}
     }

@@ -16,9 +16,13 @@ pub(super) fn validate(list: &Field<'_>, errors: &mut ErrorList) {
     for condition in list.items() {
         let [kind, status, since, reason, message] =
             ["type", "status", "lastTransitionTime", "reason", "message"].map(|key| condition.get(key));
-        kind.check_unique(&mut seen, errors);
-        kind.check_format(names::qualified_name, errors);
-        status.check_one_of(&["False", "True", "Unknown"], errors);
+        kind.with_path(condition.path.clone()).check_unique(&mut seen, errors);
+        if kind.is_empty() {
+            kind.required("is required", errors);
+        } else {
+            kind.check_format(names::qualified_name, errors);
+        }
+        status.require_one_of(&["False", "True", "Unknown"], errors);
         let generation = condition.get("observedGeneration");
         if generation.int().is_some_and(|n| n < 0) {
             generation.invalid("must be greater than or equal to zero", errors);

@@ -67,7 +67,8 @@ pub(super) fn validate_update(object: &Field<'_>, old_object: &Field<'_>, errors
         new_spec.get("podCIDRs").forbidden("node updates may not change podCIDR except from \"\" to valid", errors);
     }
     if !old_spec.get("providerID").is_empty() && new_spec.get("providerID").text() != old_spec.get("providerID").text() {
-        new_spec.get("providerID").forbidden("node updates may not change providerID except from \"\" to valid", errors);
+        let change = if new_spec.get("providerID").is_empty() { "cleared" } else { "modified" };
+        new_spec.get("providerID").invalid_with_value(Value::Null, format!("field cannot be {change} once set"), errors);
     }
     if new_spec.get("externalID").text() != old_spec.get("externalID").text() {
         new_spec.get("externalID").forbidden("may not be updated", errors);

@@ -16,7 +16,7 @@ mod update;
 mod windows;
 
 use serde_json::{Value, json};
-use tricorn_meta::json::list;
+use tricorn_meta::json::{get, list, set};
 
 use super::strategy::sync_singular_and_plural;
 pub use crate::usage::qos_class;
@@ -29,18 +29,35 @@ pub(super) use update::{revert_mutable_template_fields, validate_update, validat
 
 /// Resets the status of a new pod to `Pending`, and fills in derived fields.
 pub(super) fn prepare_create(pod: &mut Value) {
+    prepare::complete_pod_level_resources(pod);
     let class = qos_class(pod);
     pod["status"] = json!({"phase": "Pending", "qosClass": class});
     prepare::fill(pod);
 }
 
-/// Completes a status update: the QoS class, the pod IPs and the observed generations.
+/// Keeps pod-level resources that an update omits, as clients do that predate them. A resize completes them again.
+pub(super) fn prepare_update(new: &mut Value, old: &Value, is_resize: bool) {
+    keep_if_omitted(new, old, "spec.resources");
+    if is_resize {
+        prepare::complete_pod_level_resources(new);
+    }
+}
+
+fn keep_if_omitted(new: &mut Value, old: &Value, path: &str) {
+    if let Some(stored) = get(old, path).filter(|_| get(new, path).is_none_or(Value::is_null)) {
+        set(new, path, stored.clone());
+    }
+}
+
+/// Completes a status update: the QoS class, the pod IPs, the claims and the observed generations.
 pub(super) fn prepare_status(new: &mut Value, old: &Value) {
     let class = qos_class(old);
     if let Some(status) = new.get_mut("status").and_then(Value::as_object_mut) {
         status.entry("qosClass").or_insert_with(|| Value::from(class));
     }
     sync_addresses(new);
+    keep_if_omitted(new, old, "status.resourceClaimStatuses");
+    keep_if_omitted(new, old, "status.extendedResourceClaimStatus");
     if let (Some(status), Some(previous)) = (new.get_mut("status"), old.get("status")) {
         keep_observed_generation(status, previous);
     }

@@ -82,7 +82,5 @@ fn validate_binding(field: &Field<'_>, kinds: &[&str], namespaced: bool, errors:
 
 /// The `roleRef` of a binding is immutable.
 pub(super) fn validate_update(object: &Field<'_>, old_object: &Field<'_>, errors: &mut ErrorList) {
-    if object.get("roleRef").value != old_object.get("roleRef").value {
-        object.get("roleRef").invalid("cannot change roleRef", errors);
-    }
+    object.get("roleRef").check_immutable(&old_object.get("roleRef"), errors);
 }

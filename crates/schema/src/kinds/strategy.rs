@@ -46,7 +46,8 @@ pub fn has_status(group: &str, kind: &str) -> bool {
 pub fn has_generation(group: &str, kind: &str) -> bool {
     match group {
         "apps" => kind != "ControllerRevision",
-        "batch"
+        "autoscaling"
+        | "batch"
         | "policy"
         | "apiextensions.k8s.io"
         | "admissionregistration.k8s.io"
@@ -126,6 +127,7 @@ pub fn prepare_for_update(group: &str, kind: &str, new: &mut Value, old: &Value,
         ("", "PersistentVolumeClaim", None) => volume::claim::prepare(new, old),
         ("apps", "DaemonSet", _) => workload::update_template_generation(new, Some(old)),
         ("", "Namespace", None) => keep(new, old, &["spec", "status"]),
+        ("", "Pod", None | Some("resize")) => pod::prepare_update(new, old, subresource.is_some()),
         ("", "Pod", Some("status")) => pod::prepare_status(new, old),
         ("resource.k8s.io", "ResourceClaim", Some("status")) => devices::drop_deallocated_devices(new, old),
         ("certificates.k8s.io", "CertificateSigningRequest", None) => keep(new, old, &["spec"]),

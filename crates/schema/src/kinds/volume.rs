@@ -88,7 +88,7 @@ fn validate_source(volume: &Field<'_>, pod: Option<&str>, errors: &mut ErrorList
             "persistentVolumeClaim" => field.require_fields(&["claimName"], errors),
             "ephemeral" => validate_ephemeral(volume, &field, pod, errors),
             "csi" => validate_csi(&field, errors),
-            "image" => validate_image(&field, pod.is_some(), errors),
+            "image" => validate_image(&field, errors),
             "configMap" | "secret" | "downwardAPI" | "projected" => files::validate_source(key, &field, errors),
             _ => disks::validate_source(key, &field, errors),
         }
@@ -108,10 +108,8 @@ fn validate_empty_dir(field: &Field<'_>, errors: &mut ErrorList) {
     }
 }
 
-fn validate_image(field: &Field<'_>, of_pod: bool, errors: &mut ErrorList) {
-    if of_pod {
-        field.get("reference").require(errors);
-    }
+fn validate_image(field: &Field<'_>, errors: &mut ErrorList) {
+    field.get("reference").require(errors);
     field.get("pullPolicy").check_one_of_if_set(&["Always", "IfNotPresent", "Never"], errors);
 }
 

@@ -76,6 +76,13 @@ pub fn warnings(group: &str, kind: &str, new: &Value, old: Option<&Value>) -> Ve
                 warnings.push(format!("annotation {CLASS:?} is deprecated, please use 'spec.ingressClassName' instead"));
             }
         }
+        ("admissionregistration.k8s.io", _) => {
+            object
+                .get("webhooks")
+                .items()
+                .flat_map(|webhook| webhook.get("rules").items())
+                .for_each(|rule| warn_reviews(&rule, &mut warnings));
+        }
         ("apiextensions.k8s.io", _) => {
             let versions = object.at("spec.versions");
             versions.items().for_each(|version| formats::warn_unknown(version.at("schema.openAPIV3Schema").value, &mut warnings));
@@ -109,6 +116,27 @@ pub fn warnings(group: &str, kind: &str, new: &Value, old: Option<&Value>) -> Ve
         _ => {}
     }
     warnings
+}
+
+/// The groups and resources of reviews, for which no admission webhook is called.
+const REVIEWS: [(&str, &str); 6] = [
+    ("authentication.k8s.io", "selfsubjectreviews"),
+    ("authentication.k8s.io", "tokenreviews"),
+    ("authorization.k8s.io", "localsubjectaccessreviews"),
+    ("authorization.k8s.io", "selfsubjectaccessreviews"),
+    ("authorization.k8s.io", "selfsubjectrulesreviews"),
+    ("authorization.k8s.io", "subjectaccessreviews"),
+];
+
+/// Warns of each review that a webhook's rule names without a wildcard.
+fn warn_reviews(rule: &Field<'_>, warnings: &mut Warnings) {
+    let has = |key: &str, name: &str| rule.get(key).items().any(|item| item.text() == name);
+    if has("apiGroups", "*") || has("resources", "*") {
+        return;
+    }
+    for (group, resource) in REVIEWS.into_iter().filter(|(group, resource)| has("apiGroups", group) && has("resources", resource)) {
+        warnings.push(format!("{}: {resource}.{group} is excluded from admission webhooks; this rule will have no effect", rule.path));
+    }
 }
 
 /// Warnings for a new object that must be computed before preparation, which copies legacy annotations to fields.

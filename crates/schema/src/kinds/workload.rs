@@ -94,7 +94,15 @@ pub(super) fn validate_stateful_set(object: &Field<'_>, errors: &mut ErrorList) 
         "" => strategy.required("", errors),
         "OnDelete" if rolling.is_set() => rolling.invalid("only allowed for updateStrategy 'RollingUpdate'", errors),
         "OnDelete" => {}
-        "RollingUpdate" => rolling.get("partition").check_non_negative(errors),
+        "RollingUpdate" => {
+            rolling.get("partition").check_non_negative(errors);
+            let unavailable = rolling.get("maxUnavailable");
+            validate_int_or_percent(&unavailable, errors);
+            if unavailable.is_set() && int_or_percent(unavailable.value).is_none_or(|(number, _)| number == 0) {
+                unavailable.invalid("cannot be 0", errors);
+            }
+            validate_max_100_percent(&unavailable, errors);
+        }
         _ => strategy.invalid("must be 'RollingUpdate' or 'OnDelete'", errors),
     }
     for key in ["whenDeleted", "whenScaled"] {
@@ -192,27 +200,16 @@ pub(super) fn validate_controller_revision(object: &Field<'_>, errors: &mut Erro
     object.get("revision").check_non_negative(errors);
 }
 
-const STATEFUL_UPDATE: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
-
 /// Validates the immutable fields of the `apps` kinds.
 pub(super) fn validate_update(kind: &str, object: &Field<'_>, old_object: &Field<'_>, errors: &mut ErrorList) {
     match kind {
         "Deployment" | "ReplicaSet" | "DaemonSet" => object.at("spec.selector").check_immutable(&old_object.at("spec.selector"), errors),
         "StatefulSet" => {
-            let may = [
-                "replicas",
-                "ordinals",
-                "template",
-                "updateStrategy",
-                "revisionHistoryLimit",
-                "persistentVolumeClaimRetentionPolicy",
-                "minReadySeconds",
-            ];
-            let (spec, old_spec) = (object.get("spec"), old_object.get("spec"));
-            let keys = spec.map().into_iter().chain(old_spec.map()).flat_map(serde_json::Map::keys);
-            let fixed = keys.filter(|k| !may.contains(&k.as_str())).all(|k| semantic_eq(spec.get(k).value, old_spec.get(k).value));
-            if !fixed {
-                spec.forbidden(STATEFUL_UPDATE, errors);
+            for key in ["selector", "volumeClaimTemplates", "serviceName", "podManagementPolicy"] {
+                let field = object.get("spec").get(key);
+                if !semantic_eq(field.value, old_object.get("spec").get(key).value) {
+                    field.invalid("field is immutable", errors);
+                }
             }
         }
         "ControllerRevision" => object.get("data").check_immutable(&old_object.get("data"), errors),

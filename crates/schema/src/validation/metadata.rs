@@ -12,6 +12,9 @@ use super::{ErrorList, Field};
 /// The maximum total size of an object's annotation keys and values.
 pub const MAX_ANNOTATIONS_BYTES: usize = 256 * 1024;
 
+/// Upstream reserves this suffix for webhooks and policies that it reads from files.
+const STATIC_SUFFIX: &str = ".static.k8s.io";
+
 /// Validates a name, and returns the error messages.
 type NameRule = fn(&str) -> Vec<String>;
 
@@ -25,6 +28,15 @@ fn name_rule(group: &str, kind: &str) -> NameRule {
             let mut problems = names::dns1123_subdomain(name);
             if name.len() > 52 {
                 problems.push("must be no more than 52 characters".to_owned());
+            }
+            problems
+        },
+        ("admissionregistration.k8s.io", _) => |name| {
+            let mut problems = names::dns1123_subdomain(name);
+            if name.ends_with(STATIC_SUFFIX) {
+                problems.push(format!(
+                    "names ending with {STATIC_SUFFIX:?} are reserved for static manifest-based configurations and cannot be managed via the API"
+                ));
             }
             problems
         },
@@ -101,8 +113,10 @@ const SUBRESOURCE_MAX_BYTES: usize = 256;
 /// Validates an entry of `managedFields`.
 fn validate_managed_fields_entry(entry: &Field<'_>, errors: &mut ErrorList) {
     let (operation, kind, manager) = (entry.get("operation"), entry.get("fieldsType"), entry.get("manager"));
-    if !matches!(operation.text(), "Apply" | "Update") {
-        operation.invalid_with_value(operation.text(), "must be `Apply` or `Update`", errors);
+    if operation.is_empty() {
+        operation.required("must not be empty", errors);
+    } else {
+        operation.check_one_of(&["Apply", "Update"], errors);
     }
     if !matches!(kind.text(), "" | "FieldsV1") {
         kind.invalid("must be `FieldsV1`", errors);
@@ -182,14 +196,11 @@ fn validate_owner_references(owners: &Field<'_>, errors: &mut ErrorList) {
     for owner in owners.items() {
         let version = owner.get("apiVersion");
         let version_part = version.text().split_once('/').map_or(version.text(), |(_, rest)| rest);
-        if version_part.is_empty() || version_part.contains('/') {
-            version.invalid_with_value(version.text(), "version must not be empty", errors);
+        if !version.is_empty() && (version_part.is_empty() || version_part.contains('/')) {
+            version.invalid("must be <group>/<version> or <version>", errors);
         }
-        for key in ["kind", "name", "uid"] {
-            let field = owner.get(key);
-            if field.is_empty() {
-                errors.push(FieldError::invalid(&field.path, "", "must not be empty"));
-            }
+        for field in ["apiVersion", "kind", "name", "uid"].map(|key| owner.get(key)).iter().filter(|field| field.is_empty()) {
+            field.required("must not be empty", errors);
         }
         if (version.text(), owner.get("kind").text()) == ("v1", "Event") {
             owner.invalid("/v1, Kind=Event is disallowed from being an owner", errors);

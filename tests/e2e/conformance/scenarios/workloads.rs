@@ -40,7 +40,7 @@ pub async fn stateful(api: &Api, case: &Case) {
     .await;
     let more = json!({"spec": {"volumeClaimTemplates": [claim("data"), claim("more")]}});
     let changed = api.patch(&format!("{sets}/s?dryRun=All"), MERGE, &more).await;
-    case.rejected("its claim templates are immutable", &changed, 422, "Invalid", "updates to statefulset spec for fields other than");
+    case.rejected("its claim templates are immutable", &changed, 422, "Invalid", "field is immutable");
     let scaled = api.patch(&format!("{sets}/s"), MERGE, &json!({"spec": {"replicas": 0}})).await;
     case.equal("its replicas are mutable", (scaled.code, scaled.body["spec"]["replicas"].as_i64()), (200, Some(0)));
 }

@@ -28,12 +28,6 @@ pub(super) fn check(kind: &str, namespace: &str, review: &Value) -> Result<(), S
     let is_ambiguous =
         |selector: &str| !text(&resource[selector], "rawSelector").is_empty() && resource[selector]["requirements"].get(0).is_some();
     let rules = [
-        (resource.is_object() && path.is_object(), "nonResourceAttributes", "cannot be specified in combination with resourceAttributes"),
-        (
-            !resource.is_object() && !path.is_object() && kind != "SelfSubjectRulesReview",
-            "resourceAttributes",
-            "exactly one of nonResourceAttributes or resourceAttributes must be specified",
-        ),
         (lacks_subject, "user", "at least one of user or group must be specified"),
         (is_ambiguous("fieldSelector"), "resourceAttributes.fieldSelector.rawSelector", AMBIGUOUS),
         (is_ambiguous("labelSelector"), "resourceAttributes.labelSelector.rawSelector", AMBIGUOUS),
@@ -45,10 +39,14 @@ pub(super) fn check(kind: &str, namespace: &str, review: &Value) -> Result<(), S
         (is_local && path.is_object(), "nonResourceAttributes", "disallowed on this kind of request"),
     ];
     let broken = |(_, field, why): (bool, &str, &str)| {
-        let absent = if field == "resourceAttributes" { Value::Null } else { json!("") };
-        FieldError::invalid(&FieldPath::new(format!("spec.{field}").as_str()), get(spec, field).cloned().unwrap_or(absent), why)
+        FieldError::invalid(&FieldPath::new(format!("spec.{field}").as_str()), get(spec, field).cloned().unwrap_or_else(|| json!("")), why)
     };
-    let mut errors: Vec<FieldError> = rules.into_iter().filter(|(is_broken, ..)| *is_broken).map(broken).collect();
+    let mut errors = Vec::new();
+    if resource.is_object() == path.is_object() && kind != "SelfSubjectRulesReview" {
+        let why = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
+        errors.push(FieldError::invalid(&FieldPath::new("spec"), path.clone(), why));
+    }
+    errors.extend(rules.into_iter().filter(|(is_broken, ..)| *is_broken).map(broken));
     let mut metadata =
         ["name", "generateName", "uid", "resourceVersion", "labels", "annotations"].into_iter().map(|field| &review["metadata"][field]);
     if kind != "SelfSubjectRulesReview" && metadata.any(|value| !value.is_null() && value != "" && *value != json!({})) {

@@ -3,15 +3,53 @@
 use std::collections::{BTreeMap, HashSet};
 
 use serde_json::{Value, json};
+use tricorn_meta::Quantity;
 use tricorn_meta::json::{get, list, object, set, strings, text};
 
 use super::annotations::{APP_ARMOR, app_armor_profile};
+use crate::defaults::{CONTAINERS, set_if_missing};
+use crate::usage::containers_total;
 
 /// Fills in all derived fields. Idempotent.
 pub(super) fn fill(pod: &mut Value) {
     set_gated_condition(pod);
     merge_label_keys(pod);
     copy_app_armor_annotations(pod);
+}
+
+/// Completes pod-level resources. This runs after admission, which can add containers and change their resources.
+///
+/// Huge page limits default to the containers' total. Requests default to the containers' total, or else to the pod's limits. A limit
+/// defaults to the containers' total if each of them has one, but is never below the pod's request.
+pub(super) fn complete_pod_level_resources(pod: &mut Value) {
+    let given = |path: &str| object(pod, path).cloned().unwrap_or_default();
+    let (mut requests, mut limits) = (given("spec.resources.requests"), given("spec.resources.limits"));
+    if requests.is_empty() && limits.is_empty() {
+        return;
+    }
+    let is_huge = |name: &str| name.starts_with("hugepages-");
+    let is_plain = |name: &str| matches!(name, "cpu" | "memory");
+    let spec = &pod["spec"];
+    let total_limits = containers_total(spec, "limits");
+    for (name, amount) in total_limits.iter().filter(|(name, _)| is_huge(name) && !requests.contains_key(*name)) {
+        set_if_missing(&mut limits, name, || amount.to_string().into());
+    }
+    for (name, amount) in containers_total(spec, "requests").iter().filter(|(name, _)| is_plain(name)) {
+        set_if_missing(&mut requests, name, || amount.to_string().into());
+    }
+    for (name, amount) in limits.iter().filter(|(name, _)| is_plain(name) || is_huge(name)) {
+        set_if_missing(&mut requests, name, || amount.clone());
+    }
+    let all_have_limit =
+        |name: &str| CONTAINERS.iter().flat_map(|part| list(spec, part)).all(|c| !c["resources"]["limits"][name].is_null());
+    for (name, total) in total_limits.iter().filter(|(name, _)| (is_plain(name) || is_huge(name)) && all_have_limit(name)) {
+        let Some(request) = requests.get(name) else { continue };
+        let is_above_total = Quantity::from_json(request).is_some_and(|request| request > *total);
+        set_if_missing(&mut limits, name, || if is_above_total { request.clone() } else { total.to_string().into() });
+    }
+    for (part, amounts) in [("requests", requests), ("limits", limits)].into_iter().filter(|(_, amounts)| !amounts.is_empty()) {
+        pod["spec"]["resources"][part] = amounts.into();
+    }
 }
 
 /// Sets the `SchedulingGated` condition, because the scheduler never sees a gated pod.

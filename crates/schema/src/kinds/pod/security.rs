@@ -17,8 +17,7 @@ pub(super) fn validate_pod(spec: &Field<'_>, errors: &mut ErrorList) {
     }
     context.get("supplementalGroups").items().for_each(|g| g.check_range(0, ID_MAX, errors));
     if spec.get("shareProcessNamespace").flag() && spec.get("hostPID").flag() {
-        let reported = spec.get("shareProcessNamespace").with_path(context.path.child("shareProcessNamespace"));
-        reported.invalid("ShareProcessNamespace and HostPID cannot both be enabled", errors);
+        spec.get("shareProcessNamespace").invalid("ShareProcessNamespace and HostPID cannot both be enabled", errors);
     }
     validate_sysctls(spec, &context.get("sysctls"), errors);
     context.get("fsGroupChangePolicy").check_one_of_if_set(&["Always", "OnRootMismatch"], errors);

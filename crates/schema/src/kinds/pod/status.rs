@@ -66,7 +66,8 @@ pub(in crate::kinds) fn validate_status(new: &Field<'_>, old: &Field<'_>, errors
 
 /// Validates the user and group ids of a container.
 fn validate_user(user: &Field<'_>, errors: &mut ErrorList) {
-    for id in [user.get("uid"), user.get("gid")].into_iter().chain(user.get("supplementalGroups").items()) {
+    user.get("uid").check_range(0, u32::MAX.into(), errors);
+    for id in std::iter::once(user.get("gid")).chain(user.get("supplementalGroups").items()) {
         id.check_range(0, i32::MAX.into(), errors);
     }
 }

@@ -80,7 +80,7 @@ fn nodes() {
             (
                 spec(json!({"providerID": "a"})),
                 spec(json!({"providerID": "b"})),
-                "spec.providerID: Forbidden: node updates may not change providerID except from \"\" to valid",
+                "spec.providerID: Invalid value: null: field cannot be modified once set",
             ),
         ],
     );

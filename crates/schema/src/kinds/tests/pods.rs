@@ -170,6 +170,45 @@ fn resources() {
 }
 
 #[test]
+fn pod_level_resources_are_completed() {
+    let huge = json!({"requests": {"cpu": "1"}, "limits": {"hugepages-2Mi": "4Mi"}});
+    let limited = json!({"requests": {"cpu": "1"}, "limits": {"cpu": "2", "memory": "1Gi"}});
+    // The resources of the two containers, those given for the pod, and the result.
+    for (first, second, given, expected) in [
+        (
+            &huge,
+            &huge,
+            json!({"limits": {"cpu": "3", "memory": "1Gi"}}),
+            json!({"limits": {"cpu": "3", "memory": "1Gi", "hugepages-2Mi": "8Mi"}, "requests": {"cpu": "2", "memory": "1Gi", "hugepages-2Mi": "8Mi"}}),
+        ),
+        (
+            &limited,
+            &limited,
+            json!({"requests": {"cpu": "5"}}),
+            json!({"requests": {"cpu": "5", "memory": "2Gi"}, "limits": {"cpu": "5", "memory": "2Gi"}}),
+        ),
+        (&limited, &json!({}), json!({"requests": {"cpu": "5"}}), json!({"requests": {"cpu": "5", "memory": "1Gi"}})),
+        (&limited, &limited, json!({}), json!({})),
+    ] {
+        let container = |name: &str, resources: &Value| json!({"name": name, "image": "a:1", "resources": resources});
+        let pod = pods().prepared(&json!({"spec": {"resources": given, "containers": [container("a", first), container("b", second)]}}));
+        assert_eq!(pod["spec"]["resources"], expected);
+    }
+}
+
+#[test]
+fn an_update_keeps_pod_level_resources_and_claim_statuses_that_it_omits() {
+    let mut old = pods().prepared(&json!({"spec": {"resources": {"limits": {"cpu": "1"}}}}));
+    old["status"]["resourceClaimStatuses"] = json!([{"name": "gpu", "resourceClaimName": "a-gpu"}]);
+    for subresource in [None, Some("resize"), Some("status")] {
+        let mut new = pods().prepared(&json!({}));
+        prepare_for_update("", "Pod", &mut new, &old, subresource);
+        assert_eq!(new["spec"]["resources"], old["spec"]["resources"], "{subresource:?}");
+        assert_eq!(new["status"]["resourceClaimStatuses"], old["status"]["resourceClaimStatuses"], "{subresource:?}");
+    }
+}
+
+#[test]
 fn pod_level_resources_decide_the_qos_class() {
     for (whole, class) in [
         (json!({"requests": {"cpu": "2"}, "limits": {"cpu": "2", "memory": "1Gi"}}), "Guaranteed"),
@@ -240,7 +279,7 @@ fn security() {
         (pod(json!({"windowsOptions": {"runAsUserName": "a\\b\\c"}})), "spec.securityContext.windowsOptions.runAsUserName: Invalid value: \"a\\\\b\\\\c\": runAsUserName cannot contain more than one backslash"),
         (one(json!({"procMount": "Unmasked"})), "spec.containers[0].securityContext.procMount: Invalid value: \"Unmasked\": `hostUsers` must be false to use `Unmasked`"),
         (one(json!({"allowPrivilegeEscalation": false, "privileged": true})), "spec.containers[0].securityContext: Invalid value: {\"allowPrivilegeEscalation\":false,\"privileged\":true}: cannot set `allowPrivilegeEscalation` to false and `privileged` to true"),
-        (merged(json!({"spec": {"shareProcessNamespace": true, "hostPID": true}}), &pod(json!({}))), "spec.securityContext.shareProcessNamespace: Invalid value: true: ShareProcessNamespace and HostPID cannot both be enabled"),
+        (merged(json!({"spec": {"shareProcessNamespace": true, "hostPID": true}}), &pod(json!({}))), "spec.shareProcessNamespace: Invalid value: true: ShareProcessNamespace and HostPID cannot both be enabled"),
     ]);
 }
 
