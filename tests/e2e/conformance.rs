@@ -35,7 +35,10 @@ async fn the_api_server_conforms() {
     scenarios::custom::define(&api).await;
     let (samples, kinds) = (samples::read(), discovery::kinds(&api).await);
     let mut cases: Vec<LocalBoxFuture<'_, Case>> = Vec::new();
-    for kind in kinds.iter().filter(|kind| kind.id().contains(&chosen)) {
+    // A beta version shares its objects with the stable one. Without namespaces to keep them apart, it runs afterwards.
+    let (later, now): (Vec<_>, Vec<_>) =
+        kinds.iter().filter(|kind| kind.id().contains(&chosen)).partition(|kind| kind.version.contains("beta") && !kind.namespaced);
+    for kind in now {
         cases.push(Box::pin(test_resource(&api, kind, samples.get(&kind.id()))));
     }
     let mut done = Vec::new();
@@ -43,8 +46,11 @@ async fn the_api_server_conforms() {
         // It lists kinds and then requests each, so it runs before other scenarios add and remove kinds.
         if name == "discovery" { done.push(scenario.await) } else { cases.push(scenario) }
     }
-    let count = done.len() + cases.len();
+    let count = done.len() + cases.len() + later.len();
     done.extend(futures::stream::iter(cases).buffer_unordered(CONCURRENCY).collect::<Vec<Case>>().await);
+    for kind in later {
+        done.push(test_resource(&api, kind, samples.get(&kind.id())).await);
+    }
     if "compacted revisions".contains(&chosen) {
         // Runs alone, because its compaction would break the other cases.
         done.push(scenarios::protocol::compaction::run(&api, &server).await);

@@ -70,7 +70,7 @@ pub struct KubeletConfig {
     pub register: bool,
     /// The maximum number of pods on the node.
     pub max_pods: u32,
-    /// gitVersion to report, such as `v1.36.2+tricorn0.1.0`.
+    /// gitVersion to report, such as `v1.37.0+tricorn0.1.0`.
     pub version: String,
     /// The parent cgroup of all pods, relative to the hierarchy's root. Each kubelet needs its own: kubelets that shared one would clean
     /// up each other's pods.
@@ -134,7 +134,7 @@ impl KubeletConfig {
             taints: Vec::new(),
             register: true,
             max_pods: 110,
-            version: format!("v1.36.2+tricorn{}", env!("CARGO_PKG_VERSION")),
+            version: format!("v1.37.0+tricorn{}", env!("CARGO_PKG_VERSION")),
             cgroup_parent: format!("/tricorn/{node_name}"),
             runtime_endpoint: None,
             run_dir: root_dir.join("run"),

@@ -41,7 +41,7 @@ async fn client_libraries_work_and_invalid_input_is_rejected() {
 async fn kube_rs(cluster: &TestCluster) {
     let client = cluster.client().await;
     let version = client.apiserver_version().await.unwrap();
-    assert_eq!((version.major.as_str(), version.minor.as_str()), ("1", "36"));
+    assert_eq!((version.major.as_str(), version.minor.as_str()), ("1", "37"));
 
     // A watcher sees the result of server-side apply, and a second manager of the same field conflicts.
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "default");

@@ -10,10 +10,11 @@ use tricorn_e2e::{SingleServer, binary, python, run_within, upstream};
 
 /// About eighty thousand sequential requests, at low priority.
 const RUN_TIMEOUT: Duration = Duration::from_mins(40);
-/// Feature gates that are on in the release we follow but off in the kube-apiserver that is available, plus CBOR and trust bundles.
-const GATES: &str = "CBORServingAndStorage ContainerRestartRules DRAConsumableCapacity DRADeviceBindingConditions DRADeviceTaints DRAExtendedResource \
-    DRAPartitionableDevices DeploymentReplicaSetTerminatingReplicas EnvFiles HPAConfigurableTolerance HostnameOverride ImageVolume \
-    ClusterTrustBundle MutableCSINodeAllocatableCount RelaxedServiceNameValidation ResourceHealthStatus StrictIPCIDRValidation";
+/// CBOR, and the feature gates that are on in the release we follow but off in kube-apiserver 1.34.
+const GATES: &str = "CBORServingAndStorage ClusterTrustBundle ClusterTrustBundleProjection ContainerRestartRules DRAConsumableCapacity \
+    DRADeviceBindingConditions DRADeviceTaints DRAExtendedResource DRAPartitionableDevices DeploymentReplicaSetTerminatingReplicas EnvFiles \
+    HPAConfigurableTolerance HPAScaleToZero HostnameOverride ImageVolume MaxUnavailableStatefulSet MutableCSINodeAllocatableCount \
+    RelaxedServiceNameValidation ResourceHealthStatus StrictIPCIDRValidation";
 
 #[tokio::test]
 #[ignore = "long: make test-long"]

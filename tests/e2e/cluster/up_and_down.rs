@@ -76,7 +76,7 @@ async fn one_command_brings_a_cluster_up_and_another_takes_it_down() {
     for node in ["w1", "w2"] {
         let line = nodes.lines().find(|line| line.starts_with(node)).unwrap_or_else(|| panic!("no {node} in\n{nodes}"));
         assert_eq!(line.split_whitespace().nth(1), Some("Ready"), "{nodes}");
-        assert!(line.contains("v1.36.2+tricorn"), "{nodes}");
+        assert!(line.contains("v1.37.0+tricorn"), "{nodes}");
     }
     let members = run(binary(), &["member", "list", "-o", "json"], &[("KUBECONFIG", &kubeconfig)]).await.ok();
     let members: Value = serde_json::from_str(&members).unwrap();
@@ -222,7 +222,7 @@ async fn wrong_usage_gets_a_helpful_error() {
     run(binary(), &["status"], &[("TRICORN_CONFIG", config.as_path())]).await.fails(2, &["data-dri", "config.yaml"]);
     tricorn(&["history", "pod"]).await.fails(2, &["KIND/NAME"]);
     let version: Value = serde_json::from_str(&tricorn(&["version", "-o", "json"]).await.ok()).unwrap();
-    assert!(version["kubernetes"].as_str().unwrap().starts_with("v1.36.2+tricorn"));
+    assert!(version["kubernetes"].as_str().unwrap().starts_with("v1.37.0+tricorn"));
     assert!(tricorn(&["completion", "bash"]).await.ok().contains("tricorn"));
 }
 

@@ -170,8 +170,21 @@ certificates.k8s.io/v1/certificatesigningrequests:
     status:
       conditions: [{type: Walked, status: "True", reason: Suite, message: m}]
       certificate: LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0tCk1JSUJlVENDQVIrZ0F3SUJBZ0lVSDVnRG9XMkxnMXc2bzJzYTZiSUlQVHFMdmhFd0NnWUlLb1pJemowRUF3SXcKRVRFUE1BMEdBMVVFQXd3R2QyRnNhMlZ5TUNBWERUSTJNVEl5TURFM01qTXdPRm9ZRHpJeE1qWXhNVEkyTVRjeQpNekE0V2pBUk1ROHdEUVlEVlFRRERBWjNZV3hyWlhJd1dUQVRCZ2NxaGtqT1BRSUJCZ2dxaGtqT1BRTUJCd05DCkFBU3dUa2dBRjFRdUo0ZGZxU25obHVIWmdCZ0VnU2gzdW04WEZTRGxCNHBvNVR5L21abWJuaDBuL085QURYMEYKWGlMdFpEU1dRNmxuWnJsUTI0TC9CQ2RlbzFNd1VUQWRCZ05WSFE0RUZnUVU0QTZqRjhFL25sQWFIbUpQWXBndApuM3hoRlBJd0h3WURWUjBqQkJnd0ZvQVU0QTZqRjhFL25sQWFIbUpQWXBndG4zeGhGUEl3RHdZRFZSMFRBUUgvCkJBVXdBd0VCL3pBS0JnZ3Foa2pPUFFRREFnTklBREJGQWlBTHVOUWRRN2M2QjZjZURhcUptS1M1azBLenlOdjAKVDlWVjBLNnBCaXlFZ2dJaEFMY0ZFVDdFdGJ4aGJiTGNCQWNGOW56Qjl4TkcvKzVwaXhiR1NyVklNYjhRCi0tLS0tRU5EIENFUlRJRklDQVRFLS0tLS0K
-certificates.k8s.io/v1beta1/clustertrustbundles:
+certificates.k8s.io/v1/clustertrustbundles: &trust-bundle
   object: {spec: {trustBundle: "-----BEGIN CERTIFICATE-----\nMIIBNDCB56ADAgECAhQ8kErGYeQcm38Boe3f9QdSpX8ucDAFBgMrZXAwDzENMAsG\nA1UEAwwEd2FsazAgFw0yNjEyMzAyMzEyMzBaGA8yMTI2MTIwNjIzMTIzMFowDzEN\nMAsGA1UEAwwEd2FsazAqMAUGAytlcAMhAHCjCHB2RC8o7v+/zv49kganxkpwLi/8\nq7LuiZSEvmUWo1MwUTAdBgNVHQ4EFgQUg4M1kicfmGcC731iqbHaZo3cOqMwHwYD\nVR0jBBgwFoAUg4M1kicfmGcC731iqbHaZo3cOqMwDwYDVR0TAQH/BAUwAwEB/zAF\nBgMrZXADQQCI2hHE0ttsxgCTYPO0Z6SuefsxbR6NQiHURDhSzyvOg/RgBJT1rk4M\nRBprIxf31s1t41SakvCHDxhwwysyxGEO\n-----END CERTIFICATE-----\n"}}
+certificates.k8s.io/v1/podcertificaterequests:
+  object:
+    spec:
+      signerName: example.com/walk
+      podName: p
+      podUID: u
+      serviceAccountName: default
+      serviceAccountUID: u
+      nodeName: nowhere
+      nodeUID: u
+      stubPKCS10Request: MIHhMIGJAgEAMCcxFDASBgNVBAoMC2NvbmZvcm1hbmNlMQ8wDQYDVQQDDAZ3YWxrZXIwWTATBgcqhkjOPQIBBggqhkjOPQMBBwNCAATX73nN5pDhtG732pBOos9xbM7quxus72voXedlaHJtufwCkc6n1USxv943PO6HOuvPDseyhwsvheE1U8EEU0XGoAAwCgYIKoZIzj0EAwIDRwAwRAIgHjLPelazR/K+/JuMM4Jf2kpmhlS5RLhcNYRtWVcKynECIArKHldsYrhkWIgjL0WT7x68LlahstmVfU+E7rFJ5LXS
+  status: {status: {conditions: [{type: Denied, status: "True", reason: Suite, message: m, lastTransitionTime: "2026-01-01T00:00:00Z"}]}}
+certificates.k8s.io/v1beta1/clustertrustbundles: *trust-bundle
 coordination.k8s.io/v1/leases:
   object: {spec: {holderIdentity: walker, leaseDurationSeconds: 30, renewTime: "2026-01-01T00:00:00.000000Z"}}
   change: {spec: {holderIdentity: another}}
@@ -233,6 +246,10 @@ rbac.authorization.k8s.io/v1/roles:
 resource.k8s.io/v1/deviceclasses:
   object: {spec: {selectors: [{cel: {expression: "device.driver == 'walk.example.com'"}}]}}
   change: {spec: {selectors: null}}
+resource.k8s.io/v1/devicetaintrules:
+  object: {spec: {deviceSelector: {driver: walk.example.com}, taint: {key: example.com/walk, effect: NoSchedule, timeAdded: "2026-01-01T00:00:00Z"}}}
+  change: {spec: {taint: {value: b}}}
+  status: {status: {conditions: [{type: Walked, status: "True", reason: Suite, message: m, lastTransitionTime: "2026-01-01T00:00:00Z"}]}}
 resource.k8s.io/v1/resourceclaims:
   object: {spec: {devices: {requests: [{name: r, exactly: {deviceClassName: walk.example.com, allocationMode: ExactCount, count: 1}}]}}}
   status: {status: {allocation: {devices: {}}}}
@@ -261,6 +278,10 @@ storage.k8s.io/v1/volumeattachments:
   status: {status: {attached: true}}
 storage.k8s.io/v1/volumeattributesclasses:
   object: {driverName: walk.example.com, parameters: {a: b}}
+storagemigration.k8s.io/v1/storageversionmigrations:
+  object: {spec: {resource: {group: nowhere.example.com, resource: nothings}}}
+  # The controller fails this migration too, and no status may take that back.
+  status: {status: {conditions: [{type: Failed, status: "True", reason: Suite, message: m, lastTransitionTime: "2026-01-01T00:00:00Z"}]}}
 
 # Kinds that the suite defines itself.
 conformance.example.com/v1/gadgets:

@@ -112,6 +112,12 @@ const EXPECTED_OUTPUT: &[(u32, &str, Words<'_>, Words<'_>)] = &[
         &["NAME VALUE GLOBAL-DEFAULT AGE", "system-node-critical 2000001000 false"],
         &["Value: 2000001000", "GlobalDefault: false"],
     ),
+    (
+        20,
+        "devicetaintrule {ns}-broken",
+        &["NAME KEY VALUE EFFECT TIMEADDED AGE {ns}-broken example.com/broken fan NoSchedule"],
+        &["{ns}-broken", "example.com/broken"],
+    ),
     (20, "lease shown", &["NAME HOLDER AGE shown ann"], &["Holder Identity: ann"]),
     (
         20,
@@ -156,6 +162,8 @@ pub async fn all(k: &Kubectl) {
         ("get deployment shown -o wide", &["CONTAINERS IMAGES SELECTOR", "c x app=shown-deployment"]),
         ("get service shown -o wide", &["SELECTOR", "app=shown"]),
         ("get node w1 -o wide", &["INTERNAL-IP EXTERNAL-IP OS-IMAGE KERNEL-VERSION CONTAINER-RUNTIME", "containerd://"]),
+        ("get clustertrustbundles", &["NAME SIGNERNAME", "kubernetes.io/kube-apiserver-serving"]),
+        ("get podcertificaterequests", &["No resources found"]),
         ("get rolebinding shown -o wide", &["USERS GROUPS SERVICEACCOUNTS", "ann"]),
     ])
     .await;

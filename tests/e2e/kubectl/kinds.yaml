@@ -125,6 +125,13 @@ subjects: [{kind: User, apiGroup: rbac.authorization.k8s.io, name: ann}]
 ---
 {apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: shown}, spec: {holderIdentity: ann}}
 ---
+apiVersion: resource.k8s.io/v1
+kind: DeviceTaintRule
+metadata: {name: "{ns}-broken"}
+spec:
+  deviceSelector: {driver: nobody.example.com}
+  taint: {key: example.com/broken, value: fan, effect: NoSchedule}
+---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata: {name: "widgets.{ns}.example.com"}

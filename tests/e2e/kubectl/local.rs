@@ -15,7 +15,7 @@ pub async fn all(k: &Kubectl) {
         ("api-resources --api-group=apps --no-headers", &["statefulsets sts", "!NAME", "!configmaps"]),
         ("api-resources --sort-by=name -o wide", &["VERBS", k.since(21, "create,delete", "[create delete")]),
         ("cluster-info", &["is running at", "https://"]),
-        ("version", &["v1.36", "tricorn"]),
+        ("version", &["v1.37", "tricorn"]),
         ("options", &["--as-group", "--kubeconfig", "--request-timeout"]),
         ("completion bash", &["__start_kubectl", "complete -o default"]),
         ("completion zsh", &["#compdef"]),
@@ -26,7 +26,7 @@ pub async fn all(k: &Kubectl) {
     let version: Value = serde_json::from_str(&k.succeeds("version -o json", &[]).await).unwrap();
     assert_eq!(
         (version["serverVersion"]["major"].as_str(), version["serverVersion"]["minor"].as_str()),
-        (Some("1"), Some("36")),
+        (Some("1"), Some("37")),
         "{version}"
     );
     assert!(version["clientVersion"]["gitVersion"].is_string(), "{version}");

@@ -1,6 +1,9 @@
 //! Builds responses: objects and lists in the negotiated format, and errors.
 
 mod list_stream;
+mod watch_gzip;
+
+pub(crate) use watch_gzip::compress_watch;
 
 use super::encode::TypeMeta;
 use super::media::{Encoding, Format, Meta, Offer, View};
@@ -275,7 +278,11 @@ impl CachedBody {
 
 /// Whether a body of this length is compressed for this client.
 fn should_gzip(context: &RequestContext, length: usize) -> bool {
-    length >= MIN_GZIP_BYTES && context.header(ACCEPT_ENCODING).split(',').any(|coding| coding.trim() == "gzip")
+    length >= MIN_GZIP_BYTES && accepts_gzip(context)
+}
+
+fn accepts_gzip(context: &RequestContext) -> bool {
+    context.header(ACCEPT_ENCODING).split(',').any(|coding| coding.trim() == "gzip")
 }
 
 fn plain(code: StatusCode, media: &'static str, body: Body) -> Response<Body> {

@@ -46,6 +46,7 @@ impl FromStr for RuntimeConfig {
 mod tests {
     use super::*;
     use crate::testing::TestApi;
+    use serde_json::json;
 
     #[test]
     fn the_most_specific_key_wins_and_unsupported_ones_are_rejected() {
@@ -75,5 +76,28 @@ mod tests {
             assert_eq!(api.get(&format!("/apis/{version}/clustertrustbundles"), "application/json").await.0, if is_on { 200 } else { 404 });
             api.stop().await;
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_object_stored_in_a_beta_version_is_served_and_updated_in_the_stable_one() {
+        let api = TestApi::start().await;
+        let handler = api.server.storage.any_version("certificates.k8s.io", "clustertrustbundles").unwrap();
+        let registry = &api.server.storage.registry;
+        let owner = json!({
+            "manager": "old", "operation": "Update", "apiVersion": "certificates.k8s.io/v1beta1",
+            "fieldsType": "FieldsV1", "fieldsV1": {"f:spec": {"f:trustBundle": {}}},
+        });
+        let stored = json!({
+            "apiVersion": "certificates.k8s.io/v1beta1", "kind": "ClusterTrustBundle",
+            "metadata": {"name": "a", "uid": "u", "managedFields": [owner]}, "spec": {"trustBundle": "anchors"},
+        });
+        registry.create(&handler.stored, "", "a", stored, Default::default()).await.unwrap();
+        let path = "/apis/certificates.k8s.io/v1/clustertrustbundles/a";
+        assert_eq!(api.get(path, "application/json").await.1["apiVersion"], "certificates.k8s.io/v1");
+        let (code, patched) = api.patch(path, &json!({"metadata": {"labels": {"a": "b"}}})).await;
+        assert_eq!((code, &patched["spec"]["trustBundle"]), (200, &json!("anchors")), "{patched}");
+        assert!(patched["metadata"]["managedFields"].as_array().unwrap().iter().any(|entry| entry["manager"] == "old"), "{patched}");
+        assert_eq!(registry.read(&handler.stored, "", "a").await.unwrap().api_version(), "certificates.k8s.io/v1");
+        api.stop().await;
     }
 }

@@ -18,7 +18,7 @@ use crate::pod::size_limit::SizeLimit;
 /// Output of a probe that is kept for its event.
 pub(super) const MAX_OUTPUT_BYTES: usize = 10 << 10;
 
-const PROBE_USER_AGENT: &str = "kube-probe/1.36";
+const PROBE_USER_AGENT: &str = "kube-probe/1.37";
 
 /// The outcome of an action: a success, perhaps with a warning, or a failure with its cause.
 pub type Outcome = Result<Option<String>, String>;
@@ -110,7 +110,7 @@ impl Action {
         if let Some(exec) = &hook.exec {
             Ok(Self::Exec(exec.command.clone().unwrap_or_default()))
         } else if let Some(get) = &hook.http_get {
-            http(get, container, address, "kube-lifecycle/1.36").map(Self::HttpHook)
+            http(get, container, address, "kube-lifecycle/1.37").map(Self::HttpHook)
         } else if let Some(sleep) = &hook.sleep {
             Ok(Self::Sleep(Duration::from_secs(sleep.seconds.max(0) as u64)))
         } else {

@@ -6,15 +6,16 @@ use super::source::{Field, Messages, Shape, Type};
 
 /// Adds the fields that the crate does not have.
 pub fn add(messages: &mut Messages) -> Result<()> {
-    let mut message = "";
+    let mut message = String::new();
     for line in include_str!("newer_fields.txt").lines().filter(|line| !line.starts_with('#')) {
         if !line.starts_with(' ') {
-            message = line;
-            messages.entry(message.to_owned()).or_default();
+            // The crate spells some acronyms differently, as in `HttpGetAction`.
+            message = messages.keys().find(|known| known.eq_ignore_ascii_case(line)).map_or(line, String::as_str).to_owned();
+            messages.entry(message.clone()).or_default();
             continue;
         }
-        let field = read_field(message, line).with_context(|| format!("newer_fields.txt: {line:?}"))?;
-        let fields = messages.entry(message.to_owned()).or_default();
+        let field = read_field(&message, line).with_context(|| format!("newer_fields.txt: {line:?}"))?;
+        let fields = messages.entry(message.clone()).or_default();
         if fields.iter().all(|known| known.tag != field.tag) {
             fields.push(field);
         }

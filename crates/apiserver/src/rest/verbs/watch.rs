@@ -80,7 +80,8 @@ pub(crate) async fn serve(
     let format = respond::watch_format(context, handler)?;
     let body = body(watches, context, handler, &parameters, format).await?;
     if !websocket::is_requested(&context.headers) {
-        return Ok(streamed(format.encoding.stream_media().unwrap_or_default(), body));
+        let response = streamed(format.encoding.stream_media().unwrap_or_default(), body);
+        return Ok(if parameters.initial_events == Some(true) { respond::compress_watch(context, response) } else { response });
     }
     // The subprotocol has no meaning here, but a client that offers one expects it echoed.
     let protocol = websocket::offered(&context.headers).next();

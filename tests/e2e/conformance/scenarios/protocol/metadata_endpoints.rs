@@ -104,8 +104,8 @@ pub async fn health(api: &Api, case: &Case) {
     case.equal("a single check", &*api.get("/livez/ping").await.bytes, b"ok".as_slice());
     case.code("a check that does not exist", &api.get("/livez/nothing").await, 404);
     let version = api.get("/version").await;
-    case.equal("the version", (version.text("/major"), version.text("/minor")), ("1", "36"));
-    case.check("gitVersion", version.text("/gitVersion").starts_with("v1.36."), &version.body);
+    case.equal("the version", (version.text("/major"), version.text("/minor")), ("1", "37"));
+    case.check("gitVersion", version.text("/gitVersion").starts_with("v1.37."), &version.body);
     case.code("metrics", &api.get("/metrics").await, 200);
     case.code("a path that does not exist", &api.get("/nothing").await, 404);
     let root = api.get("/").await;

@@ -65,15 +65,15 @@ pub async fn pretty_printing(api: &Api, case: &Case) {
     for (path, agent, expected) in [
         (one.clone(), "curl/8.5.0", true),
         (one.clone(), "Mozilla/5.0 (X11)", true),
-        (one.clone(), "kubectl/v1.36.0", false),
-        (format!("{one}?pretty=true"), "kubectl/v1.36.0", true),
+        (one.clone(), "kubectl/v1.37.0", false),
+        (format!("{one}?pretty=true"), "kubectl/v1.37.0", true),
         (format!("{one}?pretty=0"), "curl/8.5.0", false),
         (all.clone(), "curl/8.5.0", true),
-        (all.clone(), "kubectl/v1.36.0", false),
+        (all.clone(), "kubectl/v1.37.0", false),
         (format!("{all}/none"), "Wget/1.21", true),
         ("/apis".to_owned(), "curl/8.5.0", true),
-        ("/version".to_owned(), "kubectl/v1.36.0", true),
-        ("/".to_owned(), "kubectl/v1.36.0", true),
+        ("/version".to_owned(), "kubectl/v1.37.0", true),
+        ("/".to_owned(), "kubectl/v1.37.0", true),
     ] {
         let response = api.send("GET", &path, &[("accept", JSON), ("user-agent", agent)], Vec::new()).await;
         case.equal(&format!("{path} is pretty-printed for {agent}"), is_pretty(&response), expected);
