@@ -166,6 +166,8 @@ fn validate_subresource(
             }
             if group == "policy" {
                 conditions::validate(&object.at("status.conditions"), errors);
+            } else {
+                object.at("status.conditions").items().for_each(|one| one.get("observedGeneration").check_non_negative(errors));
             }
         }
         ("admissionregistration.k8s.io", _, "status") => {

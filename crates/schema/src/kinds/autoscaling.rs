@@ -25,7 +25,7 @@ pub(super) fn validate_autoscaler(spec: &Field<'_>, errors: &mut ErrorList) {
     low.check_non_negative(errors);
     let max = high.int().unwrap_or(0);
     match max {
-        0 => high.required("", errors),
+        0 => high.required("must be set and greater than 0", errors),
         n if n < 0 => high.invalid("must be greater than or equal to 1", errors),
         _ => {}
     }

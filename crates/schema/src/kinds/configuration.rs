@@ -36,7 +36,7 @@ pub(super) fn validate(kind: &str, object: &Field<'_>, errors: &mut ErrorList) {
             metadata::validate_labels(&object.at("scheduling.nodeSelector"), errors);
             let tolerations = object.at("scheduling.tolerations");
             // Upstream has the name twice in the path.
-            scheduling::validate_tolerations(&tolerations.with_path(tolerations.path.child("tolerations")), errors);
+            scheduling::validate_tolerations(&tolerations, errors);
             let mut seen = HashSet::new();
             for item in tolerations.items() {
                 let tolerated = ["key", "operator", "value", "effect"].map(|key| item.get(key).text());

@@ -187,8 +187,9 @@ pub(super) fn validate_status(status: &Field<'_>, errors: &mut ErrorList) {
 pub(super) fn validate_update(kind: &str, object: &Field<'_>, old_object: &Field<'_>, errors: &mut ErrorList) {
     match kind {
         "StorageClass" => {
-            forbid_updates(object, old_object, &["parameters", "provisioner", "reclaimPolicy"], errors);
-            object.get("volumeBindingMode").check_immutable(&old_object.get("volumeBindingMode"), errors);
+            for key in ["parameters", "provisioner", "reclaimPolicy", "volumeBindingMode"] {
+                object.get(key).check_immutable(&old_object.get(key), errors);
+            }
         }
         "VolumeAttributesClass" => {
             forbid_updates(object, old_object, &["driverName", "parameters"], errors);

@@ -226,7 +226,7 @@ fn classes_and_leases() {
         (json!({"overhead": {"podFixed": {"tea": "1"}}}), "overhead.limits[tea]: Invalid value: \"tea\""),
         (
             json!({"scheduling": {"tolerations": [{"key": "a", "operator": "x"}]}}),
-            "scheduling.tolerations.tolerations[0].operator: Unsupported value: \"x\"",
+            "scheduling.tolerations[0].operator: Unsupported value: \"x\"",
         ),
         (
             json!({"scheduling": {"tolerations": [{"key": "a", "effect": "NoExecute"}, {"key": "a", "effect": "NoExecute", "tolerationSeconds": 5}]}}),

@@ -254,7 +254,7 @@ fn classes_and_drivers() {
     classes.check_updates(
         None,
         &[
-            (json!({}), json!({"parameters": {"a": "b"}}), "parameters: Forbidden: updates to parameters are forbidden."),
+            (json!({}), json!({"parameters": {"a": "b"}}), r#"parameters: Invalid value: {"a":"b"}: field is immutable"#),
             (
                 json!({}),
                 json!({"volumeBindingMode": "WaitForFirstConsumer"}),

@@ -401,7 +401,7 @@ fn autoscalers_and_budgets() {
         (target(json!({"apiVersion": null})), "spec.scaleTargetRef.apiVersion: Invalid value: \"\": apiVersion must specify API group"),
         (target(json!({"apiVersion": "v1"})), "spec.scaleTargetRef.apiVersion: Invalid value: \"v1\": apiVersion must specify API group"),
         (target(json!({"apiVersion": "a/b/c"})), "spec.scaleTargetRef.apiVersion: Invalid value: \"a/b/c\": unexpected GroupVersion"),
-        (spec(json!({"maxReplicas": 0})), "spec.maxReplicas: Required value"),
+        (spec(json!({"maxReplicas": 0})), "spec.maxReplicas: Required value: must be set and greater than 0"),
         (spec(json!({"maxReplicas": -1})), "spec.maxReplicas: Invalid value: -1: must be greater than or equal to 1"),
         (spec(json!({"minReplicas": 5})), "spec.maxReplicas: Invalid value: 3: must be greater than or equal to `minReplicas`"),
         (spec(json!({"scaleTargetRef": {"name": ""}})), "spec.scaleTargetRef.name: Required value"),
