@@ -33,11 +33,22 @@ import webhooks
 from differences import differences
 from server import Server
 
-lines = (pathlib.Path(__file__).parent / "known.txt").read_text(encoding="utf-8").splitlines()
-known = [re.compile(line) for line in lines if line and not line.startswith("#")]
+
+def known_differences(minor):
+    """The patterns of known.txt, without the sections whose heading names another release of kube-apiserver."""
+    for section in (pathlib.Path(__file__).parent / "known.txt").read_text(encoding="utf-8").split("\n## "):
+        heading, *lines = section.splitlines()
+        if not heading.startswith("Only with 1.") or heading == f"Only with 1.{minor}":
+            yield from (re.compile(line) for line in lines if line and not line.startswith("#"))
+
+
 servers = [Server(path) for path in sys.argv[1:3]]
+upstream_minor = int(servers[1].get("/version")["minor"].rstrip("+"))
+known = list(known_differences(upstream_minor))
 # Upstream's server runs without controllers. Ours would rewrite the statuses that the requests set, so these lose their roles.
-for controller in ("cronjob-controller", "disruption-controller", "persistent-volume-binder", "validatingadmissionpolicy-status-controller"):
+DISABLED_CONTROLLERS = """cronjob-controller device-taint-eviction-controller disruption-controller persistent-volume-binder
+    resource-claim-controller storage-version-migrator-controller validatingadmissionpolicy-status-controller"""
+for controller in DISABLED_CONTROLLERS.split():
     deleted = servers[0].ask("DELETE", f"/apis/rbac.authorization.k8s.io/v1/clusterrolebindings/system:controller:{controller}")
     if deleted["code"] != 200:
         sys.exit(f"failed to delete the role binding of {controller}: {deleted}")
@@ -55,8 +66,8 @@ def compared(name, ask):
 
 counts, met = collections.Counter(), set()
 areas = (itself, discovery, chain, verbs, definitions, crd_rules, conversion, stories, courses, admission, policies, trust, running, sockets, habits, published, fields, chance, webhooks)
-if int(servers[1].get("/version")["minor"].rstrip("+")) < 36:
-    print("skipped: the comparison of CRD rules and admission policies needs kube-apiserver 1.36")
+if upstream_minor < 37:
+    print("skipped: the comparison of CRD rules and admission policies needs kube-apiserver 1.37")
     areas = tuple(area for area in areas if area not in (crd_rules, policies))
     known = [pattern for pattern in known if not pattern.pattern.startswith(("^rules ", "^policies "))]
 chosen = os.environ.get("AREAS", "").split()

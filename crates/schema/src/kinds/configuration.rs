@@ -35,7 +35,6 @@ pub(super) fn validate(kind: &str, object: &Field<'_>, errors: &mut ErrorList) {
             resources::validate_overhead(&object.at("overhead.podFixed").with_path(object.path.child("overhead")), errors);
             metadata::validate_labels(&object.at("scheduling.nodeSelector"), errors);
             let tolerations = object.at("scheduling.tolerations");
-            // Upstream has the name twice in the path.
             scheduling::validate_tolerations(&tolerations, errors);
             let mut seen = HashSet::new();
             for item in tolerations.items() {
