@@ -1,5 +1,7 @@
 //! Pods on a real worker, the controllers that own them, and authorization.
 
+mod devices;
+
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -44,6 +46,7 @@ async fn worker_runs_pods_with_every_feature() {
     start_errors(&cluster).await;
     confinement(&cluster).await;
     admission(&cluster).await;
+    devices::claimed_device(&cluster).await;
     jobs(&cluster).await;
     disruptions(&cluster).await;
     owners(&cluster).await;
