@@ -6,6 +6,7 @@ mod disruption;
 mod dns;
 mod garbage_collection;
 mod guestbook;
+mod pod_certificates;
 mod pods;
 mod registries;
 mod scheduling;

@@ -6,14 +6,14 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tricorn_e2e::{TestCluster, until};
 
-const TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn claim_spec() -> Value {
     json!({"accessModes": ["ReadWriteOncePod"], "resources": {"requests": {"storage": "1Gi"}}})
 }
 
 /// A pod of user 1000 and group 2000.
-fn pod(name: &str, volumes: &Value, mounts: &Value) -> String {
+pub(super) fn pod(name: &str, volumes: &Value, mounts: &Value) -> String {
     let container = json!({"name": "c", "image": "tricorn.local/busybox:1", "command": ["sleep", "3600"], "volumeMounts": mounts});
     let user = json!({"runAsUser": 1000, "fsGroup": 2000});
     let spec = json!({"terminationGracePeriodSeconds": 1, "securityContext": user, "containers": [container], "volumes": volumes});
@@ -26,7 +26,7 @@ fn writer() -> String {
 }
 
 /// Runs a script in a pod, as soon as that succeeds.
-async fn shell(cluster: &TestCluster, pod: &str, script: &str) -> String {
+pub(super) async fn shell(cluster: &TestCluster, pod: &str, script: &str) -> String {
     until(script, TIMEOUT, async || cluster.kubectl_args(&["exec", pod, "--", "sh", "-ec", script]).await.result()).await
 }
 
@@ -44,7 +44,11 @@ async fn data_lives_as_long_as_its_claim() {
     let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"}, "spec": claim_spec()});
     cluster.apply(&claim.to_string()).await.ok();
     cluster.apply(&writer()).await.ok();
-    tokio::join!(nested_and_ephemeral(&cluster), outgrown_and_expanded(&cluster));
+    tokio::join!(
+        nested_and_ephemeral(&cluster),
+        outgrown_and_expanded(&cluster),
+        Box::pin(super::pod_certificates::issued_and_trusted(&cluster))
+    );
 
     assert_eq!(shell(&cluster, "writer", "echo first > /data/row; sync; stat -c %u:%g /data/row").await, "1000:2000\n");
     let directory = directory_of(&cluster, "data").await;
