@@ -124,6 +124,11 @@ fn requests(resources: Option<&ResourceRequirements>) -> Option<&ResourceList> {
     resources?.requests.as_ref()
 }
 
+/// Whether a resource is one that Kubernetes does not define, such as `example.com/gpu`.
+pub fn is_extended(name: &str) -> bool {
+    name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.")
+}
+
 /// Whether an init container keeps running beside the pod's containers.
 pub fn is_sidecar(container: &Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")

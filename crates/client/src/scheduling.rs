@@ -27,7 +27,7 @@ pub fn matching_service_selector<'a>(service: &'a Service, pod: &Pod) -> Option<
     wanted.iter().all(|(key, value)| pod.metadata.labels.as_ref().and_then(|labels| labels.get(key)) == Some(value)).then_some(wanted)
 }
 
-/// Whether the node matches any term of the selector.
+/// Whether the node matches any term of a selector.
 pub fn matches_selector(selector: &NodeSelector, node: &Node) -> bool {
     selector.node_selector_terms.iter().any(|term| matches_term(term, node))
 }
@@ -61,33 +61,26 @@ fn matches_requirement(requirement: &NodeSelectorRequirement, value: Option<&str
     }
 }
 
-/// Whether a toleration covers a taint.
+/// Whether a toleration covers a taint. The operators `Lt` and `Gt` cover none, since upstream has them off by default.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let key = toleration.key.as_deref().unwrap_or("");
-    let effect = toleration.effect.as_deref().unwrap_or("");
-    let value = taint.value.as_deref().unwrap_or("");
-    let own = toleration.value.as_deref().unwrap_or("");
-    let compare = |holds: fn(i64, i64) -> bool| match (value.parse(), own.parse()) {
-        (Ok(value), Ok(bound)) => holds(value, bound),
-        _ => false,
+    let [key, effect, operator, value] =
+        [&toleration.key, &toleration.effect, &toleration.operator, &toleration.value].map(|field| field.as_deref().unwrap_or(""));
+    let covers_value = match operator {
+        "" | "Equal" => value == taint.value.as_deref().unwrap_or(""),
+        other => other == "Exists",
     };
-    if (!effect.is_empty() && effect != taint.effect) || (!key.is_empty() && key != taint.key) {
-        return false;
-    }
-    match toleration.operator.as_deref().unwrap_or("Equal") {
-        "Exists" => true,
-        "Lt" => compare(|value, bound| value < bound),
-        "Gt" => compare(|value, bound| value > bound),
-        _ => !key.is_empty() && own == value,
-    }
+    covers_value && (key.is_empty() || key == taint.key) && (effect.is_empty() || effect == taint.effect)
+}
+
+/// The pod's first toleration that covers the taint. Its `tolerationSeconds` apply, whatever later ones say.
+pub fn find_toleration<'a>(pod: &'a Pod, taint: &Taint) -> Option<&'a Toleration> {
+    pod.spec.as_ref()?.tolerations.as_ref()?.iter().find(|toleration| tolerates(toleration, taint))
 }
 
 /// The first taint with one of `effects` that the pod does not tolerate.
 pub fn find_untolerated_taint<'a>(node: &'a Node, pod: &Pod, effects: &[&str]) -> Option<&'a Taint> {
     let taints = node.spec.as_ref()?.taints.as_ref()?;
-    let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
-    let is_untolerated = |taint: &&Taint| !tolerations.iter().any(|toleration| tolerates(toleration, taint));
-    taints.iter().filter(|taint| effects.contains(&taint.effect.as_str())).find(is_untolerated)
+    taints.iter().find(|taint| effects.contains(&taint.effect.as_str()) && find_toleration(pod, taint).is_none())
 }
 
 #[cfg(test)]
@@ -106,8 +99,11 @@ mod tests {
             (json!({"key": "k", "value": "6"}), false),
             (json!({"key": "k", "operator": "Exists", "effect": "NoExecute"}), false),
             (json!({"key": "other", "operator": "Exists"}), false),
-            (json!({"key": "k", "operator": "Gt", "value": "4"}), true),
-            (json!({"key": "k", "operator": "Lt", "value": "4"}), false),
+            (json!({"key": "k", "operator": "Gt", "value": "4"}), false),
+            (json!({"key": "k", "operator": "Lt", "value": "6"}), false),
+            (json!({"key": "k", "operator": "Other", "value": "5"}), false),
+            (json!({"key": "k", "operator": "", "value": "5", "effect": ""}), true),
+            (json!({"value": "5"}), true),
         ] {
             let parsed: Toleration = serde_json::from_value(toleration.clone()).unwrap();
             assert_eq!(tolerates(&parsed, &taint), expected, "{toleration}");

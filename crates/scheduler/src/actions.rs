@@ -1,6 +1,7 @@
-//! Executes the scheduler's actions against the API, and records events.
+//! Executes the scheduler's actions against the API and the extenders, and records events.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
@@ -10,15 +11,15 @@ use serde_json::json;
 use tracing::{debug, warn};
 use tricorn_client::{Deletion, EventKind, Objects, Recorder, RequestError};
 
-use crate::SCHEDULER_NAME;
 use crate::cache::PodInfo;
-use crate::framework::Preemption;
-use crate::plugins::PLUGINS;
+use crate::config::Config;
+use crate::framework::{Preemption, Stage};
 use crate::scheduler::{Action, Outcome};
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Executor {
+    pub(crate) config: Arc<Config>,
     pub(crate) api: Objects,
     pub(crate) recorder: Recorder,
 }
@@ -26,7 +27,16 @@ pub(crate) struct Executor {
 impl Executor {
     pub(crate) async fn execute(&self, pod: &PodInfo, action: Action) -> Outcome {
         match action {
-            Action::PreBind(reservations) => {
+            Action::Ask(question) => match self.config.extenders.ask(pod, question).await {
+                Ok(answer) => Outcome::Answered(answer),
+                Err(error) => {
+                    warn!(pod = %pod.key, %error, "failed to schedule a pod");
+                    self.report(pod, "SchedulerError", &error, None).await;
+                    Outcome::Failed
+                }
+            },
+            Action::PreBind { node, reservations } => {
+                self.nominate(pod, Some(&node)).await;
                 for (plugin, reservation) in reservations {
                     if let Err(error) = with_timeout(reservation.pre_bind(&self.api)).await {
                         return Outcome::PreBindFailed { plugin, error };
@@ -35,8 +45,11 @@ impl Executor {
                 Outcome::PreBindWritten
             }
             Action::Bind { node } => self.bind(pod, &node).await,
-            Action::Preempt { message, preemption } => {
+            Action::Preempt { message, preemption, displaced } => {
                 let preempted = self.preempt(pod, &preemption).await;
+                for other in &displaced {
+                    self.nominate(other, None).await;
+                }
                 self.report(pod, "Unschedulable", &message, preempted.then_some(preemption.node.as_str())).await;
                 if preempted { Outcome::Unschedulable } else { Outcome::Failed }
             }
@@ -59,45 +72,61 @@ impl Executor {
     }
 
     async fn bind(&self, pod: &PodInfo, node: &str) -> Outcome {
-        let Some(request) = PLUGINS.iter().find_map(|plugin| plugin.bind(pod, node, &self.api)) else { return Outcome::Failed };
         // After these errors the pod is gone, is about to be deleted with its namespace, or already has a node. The watch will show which.
         let mut is_obsolete = false;
         let is_expected = |error: &RequestError| error.is_not_found() || error.is_conflict() || error.is_namespace_terminating();
-        let request = async { request.await.inspect_err(|error| is_obsolete = is_expected(error)) };
-        let Err(error) = with_timeout(request).await else {
-            self.recorder.event(pod.pod.as_ref(), EventKind::Normal, "Scheduled", format!("Successfully assigned {} to {node}", pod.key));
+        let recorder = self.recorder.named(pod.scheduler_name());
+        let result = match self.config.extenders.bind(pod, node).await {
+            Ok(false) => {
+                let request = self
+                    .config
+                    .profile(pod)
+                    .and_then(|profile| profile.plugins(Stage::Bind).find_map(|plugin| plugin.bind(pod, node, &self.api)));
+                let Some(request) = request else { return Outcome::Failed };
+                with_timeout(async { request.await.inspect_err(|error| is_obsolete = is_expected(error)) }).await
+            }
+            by_extender => by_extender.map(drop),
+        };
+        let Err(error) = result else {
+            recorder.event(pod.pod.as_ref(), EventKind::Normal, "Scheduled", format!("Successfully assigned {} to {node}", pod.key));
             return Outcome::Bound;
         };
         if is_obsolete {
             debug!(pod = %pod.key, %error, "the pod no longer needs a binding");
         } else {
             warn!(pod = %pod.key, node, %error, "failed to bind a pod");
+            // PreBind's nomination would send the pod to the same node again.
+            self.nominate(pod, None).await;
         }
-        self.recorder.event(pod.pod.as_ref(), EventKind::Warning, "FailedScheduling", format!("binding rejected: {error}"));
+        recorder.event(pod.pod.as_ref(), EventKind::Warning, "FailedScheduling", format!("binding rejected: {error}"));
         Outcome::Failed
     }
 
     /// Returns whether all victims were deleted.
     async fn preempt(&self, pod: &PodInfo, preemption: &Preemption) -> bool {
         for victim in &preemption.victims {
-            if let Err(error) = with_timeout(self.delete_victim(victim)).await {
+            if victim.is_terminating() {
+                continue;
+            }
+            if let Err(error) = with_timeout(self.delete_victim(victim, pod.scheduler_name())).await {
                 warn!(pod = %pod.key, victim = %victim.key, %error, "failed to preempt a pod");
                 return false;
             }
-            let message = format!("Preempted by pod {} on node {}", pod.pod.metadata.uid.as_deref().unwrap_or(""), preemption.node);
-            self.recorder.event(victim.pod.as_ref(), EventKind::Normal, "Preempted", message);
+            let message = format!("Preempted by pod {} on node {}", pod.uid(), preemption.node);
+            self.recorder.named(pod.scheduler_name()).event(victim.pod.as_ref(), EventKind::Normal, "Preempted", message);
         }
         true
     }
 
-    async fn delete_victim(&self, victim: &PodInfo) -> Result<(), RequestError> {
+    async fn delete_victim(&self, victim: &PodInfo, scheduler: &str) -> Result<(), RequestError> {
         let (key, uid) = (&victim.key, victim.pod.metadata.uid.clone().unwrap_or_default());
         let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [{
             "type": "DisruptionTarget",
             "status": "True",
             "reason": "PreemptionByScheduler",
-            "message": format!("{SCHEDULER_NAME}: preempting to accommodate a higher priority pod"),
+            "message": format!("{scheduler}: preempting to accommodate a higher priority pod"),
             "lastTransitionTime": Time(Timestamp::now()),
+            "observedGeneration": victim.pod.metadata.generation,
         }]}});
         match self.api.strategic_status::<Pod>(key.namespace(), &key.name, patch).await {
             Ok(_) => self.api.delete::<Pod>(key.namespace(), &key.name, &Deletion::of_uid(uid)).await,
@@ -106,14 +135,23 @@ impl Executor {
         }
     }
 
+    /// Sets or clears `nominatedNodeName`. It only informs others, so a failure does not hold up the pod.
+    async fn nominate(&self, pod: &PodInfo, node: Option<&str>) {
+        let patch = json!({"metadata": {"uid": pod.uid()}, "status": {"nominatedNodeName": node}});
+        if let Err(error) = with_timeout(self.api.strategic_status::<Pod>(pod.key.namespace(), &pod.key.name, patch)).await {
+            debug!(pod = %pod.key, %error, "failed to write the nominated node");
+        }
+    }
+
     /// Records a failed attempt as an event, and in the pod's PodScheduled condition if that changes.
     async fn report(&self, info: &PodInfo, reason: &str, message: &str, nominated_node: Option<&str>) {
         let pod = info.pod.as_ref();
-        self.recorder.event(pod, EventKind::Warning, "FailedScheduling", message.to_owned());
+        self.recorder.named(info.scheduler_name()).event(pod, EventKind::Warning, "FailedScheduling", message.to_owned());
         let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
         let old = conditions.iter().find(|condition| condition.type_ == "PodScheduled" && condition.status == "False");
         let is_current = |old: &PodCondition| old.reason.as_deref() == Some(reason) && old.message.as_deref() == Some(message);
-        if old.is_some_and(is_current) && nominated_node == info.nominated_node() {
+        // After an error the pod may have a nomination from PreBind, which `info` does not show.
+        if reason == "Unschedulable" && old.is_some_and(is_current) && nominated_node == info.nominated_node() {
             return;
         }
         let since = old.and_then(|old| old.last_transition_time.clone()).unwrap_or_else(|| Time(Timestamp::now()));

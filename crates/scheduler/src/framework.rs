@@ -4,9 +4,12 @@
 //! none. Reserve, PreBind and Bind make the choice permanent; Unreserve undoes Reserve. Where upstream passes a `CycleState` from one stage to
 //! the next, here the earlier stage returns a value that performs the later one.
 
+pub(crate) mod args;
 mod cycle;
 mod events;
 mod fit_error;
+mod preemption;
+mod profile;
 mod score;
 
 use std::fmt::Debug;
@@ -16,16 +19,27 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tricorn_client::{Objects, RequestError};
 
-pub(crate) use self::cycle::{Filters, TieBreak, select_node};
+use self::args::Args;
+pub(crate) use self::cycle::{EXTENDER, EXTENDER_NOT_ASKED, Filters, TieBreak, Verdicts, feasible_nodes, select_node};
 pub(crate) use self::events::{ClusterEvent, QueueingHint};
 pub(crate) use self::fit_error::{FitError, Rejection};
+pub(crate) use self::preemption::Preemption;
+pub(crate) use self::profile::{Profile, Stage, Weighted};
 pub(crate) use self::score::{MAX_SCORE, Scorer, normalize, normalize_reversed};
 use crate::cache::{Cache, NodeInfo, PodInfo};
 
-/// A plugin implements the stages that it needs. It has no state of its own.
-pub(crate) trait Plugin: Sync {
+/// How long PreBind waits for its writes to take effect, unless a plugin's arguments say otherwise.
+pub(crate) const DEFAULT_PRE_BIND_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// A plugin implements the stages that it needs. Its only state is its arguments.
+pub(crate) trait Plugin: Send + Sync {
     /// Upstream's name for the plugin.
     fn name(&self) -> &'static str;
+
+    /// Returns the plugin with the `args` of a profile's `pluginConfig`, which are not empty. An error starts with the path of an argument.
+    fn configure(&self, args: Args) -> Result<Arc<dyn Plugin>, String> {
+        Err(format!("{}: {} has no arguments", args.keys().next().map_or("", String::as_str), self.name()))
+    }
 
     /// Whether the event may help some pod that this plugin rejected. A new node requeues every pod, so no plugin lists it.
     fn requeues_on(&self, _event: &ClusterEvent) -> bool {
@@ -43,17 +57,17 @@ pub(crate) trait Plugin: Sync {
     }
 
     /// PreFilter: returns the plugin's Filter for this pod, `None` if it accepts all nodes, or an error if it rejects all nodes.
-    fn pre_filter<'a>(&self, _pod: &'a PodInfo, _cache: &'a Cache) -> PreFilterResult<'a> {
+    fn pre_filter<'a>(&'a self, _pod: &'a PodInfo, _cache: &'a Cache) -> PreFilterResult<'a> {
         Ok(None)
     }
 
     /// PostFilter: looks for a way to make an unschedulable pod fit later.
-    fn post_filter(&self, _pod: &PodInfo, _cache: &Cache, _error: &FitError) -> Option<PostFilterResult> {
+    fn post_filter(&self, _profile: &Profile, _pod: &PodInfo, _cache: &Cache, _error: &FitError) -> Option<PostFilterResult> {
         None
     }
 
     /// PreScore: returns the plugin's Score for this pod, or `None` if it has no preference among the feasible nodes.
-    fn pre_score<'a>(&self, _pod: &'a PodInfo, _cache: &'a Cache, _feasible: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
+    fn pre_score<'a>(&'a self, _pod: &'a PodInfo, _cache: &'a Cache, _feasible: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
         None
     }
 
@@ -97,8 +111,8 @@ pub(crate) fn filter_with<'a>(filter: impl Fn(&NodeInfo) -> Result<(), Rejection
 
 #[derive(Debug)]
 pub(crate) enum PostFilterResult {
-    /// The pod fits once the victims are gone.
-    Preempt(Preemption),
+    /// The pod fits once the victims of any one of these are gone.
+    Preempt(Vec<Preemption>),
     /// The victims of an earlier preemption are still terminating. The pod keeps its nominated node.
     Wait(String),
     /// The pod gives up something that it holds, and is tried again after its back-off.
@@ -112,12 +126,6 @@ pub(crate) trait Release: Debug + Send + Sync {
     fn release<'a>(&'a self, pod: &'a PodInfo, api: &'a Objects) -> BoxFuture<'a, Result<(), RequestError>>;
 }
 
-#[derive(Clone, Debug)]
-pub(crate) struct Preemption {
-    pub(crate) node: String,
-    pub(crate) victims: Vec<Arc<PodInfo>>,
-}
-
 /// What a plugin reserved for a pod, with its PreBind and Unreserve stages.
 pub(crate) trait Reservation: Send + Sync {
     /// The first half of PreBind: writes to the API. It runs in a task of its own.
@@ -126,9 +134,9 @@ pub(crate) trait Reservation: Send + Sync {
     /// The second half of PreBind: whether the writes have had their effect. It is asked again whenever a node, claim or volume changes.
     fn is_ready(&self, cache: &Cache) -> Result<bool, String>;
 
-    /// How long the pod waits for that.
+    /// How long after its writes the pod gives up waiting for [`Reservation::is_ready`].
     fn timeout(&self) -> Duration {
-        Duration::from_mins(10)
+        DEFAULT_PRE_BIND_TIMEOUT
     }
 
     /// Unreserve: removes what Reserve recorded. It also runs after a successful PreBind, when the cached objects themselves show it.

@@ -18,17 +18,18 @@ const QUEUES: [&str; 4] = ["active", "backoff", "unschedulable", "gated"];
 /// The values of the label `attempts`, from one attempt up.
 const ATTEMPTS: [&str; 15] = ["1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15+"];
 
-type Labelled<const N: usize, M> = Family<[(&'static str, &'static str); N], M>;
+type Labelled<M> = Family<[(&'static str, &'static str); 1], M>;
+type ByResult<M> = Family<[(&'static str, String); 2], M>;
 
 struct Metrics {
-    attempts: Labelled<2, Counter>,
-    attempt_duration: Labelled<2, Histogram>,
+    attempts: ByResult<Counter>,
+    attempt_duration: ByResult<Histogram>,
     algorithm_duration: Histogram,
-    pod_duration: Labelled<1, Histogram>,
+    pod_duration: Labelled<Histogram>,
     pod_attempts: Histogram,
     preemption_attempts: Counter,
     preemption_victims: Histogram,
-    pending: Labelled<1, Gauge>,
+    pending: Labelled<Gauge>,
 }
 
 /// One set for the process, so that counters outlive a term of leadership.
@@ -45,13 +46,13 @@ static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
     };
     // A counter that starts at zero shows its first increase as a rate.
     for result in RESULTS {
-        metrics.attempts.get_or_create_owned(&result_labels(result));
+        metrics.attempts.get_or_create_owned(&result_labels(SCHEDULER_NAME, result));
     }
     metrics
 });
 
-fn result_labels(result: &'static str) -> [(&'static str, &'static str); 2] {
-    [("profile", SCHEDULER_NAME), ("result", result)]
+fn result_labels(profile: &str, result: &str) -> [(&'static str, String); 2] {
+    [("profile", profile.to_owned()), ("result", result.to_owned())]
 }
 
 /// Adds the `scheduler_*` metrics of this process to `registry`.
@@ -69,9 +70,9 @@ pub fn register_metrics(registry: &mut Registry) {
     registry.register("scheduler_pending_pods", "Pods that wait for a node, by queue", all.pending.clone());
 }
 
-/// Records a scheduling cycle that decided on `action`.
-pub(crate) fn record_cycle(action: &Action, took: Duration) {
-    METRICS.algorithm_duration.observe(took.as_secs_f64());
+/// Records an action, and how long the scheduling cycle took if the action is its first.
+pub(crate) fn record_action(action: &Action, took: Option<Duration>) {
+    took.iter().for_each(|took| METRICS.algorithm_duration.observe(took.as_secs_f64()));
     if matches!(action, Action::Preempt { .. } | Action::ReportUnschedulable { .. }) {
         METRICS.preemption_attempts.inc();
     }
@@ -81,14 +82,17 @@ pub(crate) fn record_cycle(action: &Action, took: Duration) {
 }
 
 /// Records the end of `attempt`, unless another action follows `outcome`.
-pub(crate) fn record_outcome(attempt: Attempt, outcome: &Outcome, now: Instant) {
+pub(crate) fn record_outcome(profile: &str, attempt: Attempt, outcome: &Outcome, now: Instant) {
     let [scheduled, unschedulable, error] = RESULTS;
-    let labels = result_labels(match outcome {
-        Outcome::Bound => scheduled,
-        Outcome::Unschedulable => unschedulable,
-        Outcome::Failed => error,
-        Outcome::PreBindWritten | Outcome::PreBindFailed { .. } => return,
-    });
+    let labels = result_labels(
+        profile,
+        match outcome {
+            Outcome::Bound => scheduled,
+            Outcome::Unschedulable => unschedulable,
+            Outcome::Failed => error,
+            Outcome::Answered(_) | Outcome::PreBindWritten | Outcome::PreBindFailed { .. } => return,
+        },
+    );
     METRICS.attempts.get_or_create(&labels).inc();
     METRICS.attempt_duration.get_or_create(&labels).observe((now - attempt.started).as_secs_f64());
     if matches!(outcome, Outcome::Bound) {

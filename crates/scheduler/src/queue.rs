@@ -10,19 +10,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tricorn_client::Key;
-use tricorn_net::Backoff;
 
 pub(crate) use self::nominator::Nominator;
 use crate::cache::PodInfo;
-use crate::framework::{ClusterEvent, QueueingHint};
+use crate::config::Config;
+use crate::framework::{ClusterEvent, EXTENDER, QueueingHint, Stage};
 use crate::plugins::PLUGINS;
 
-/// The back-off after the first failed attempt. It doubles with each further one, up to [`MAX_BACKOFF`].
-const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// An unschedulable pod is tried again after this time even if no event requeues it.
 const MAX_UNSCHEDULABLE_DURATION: Duration = Duration::from_mins(5);
-/// How often one pod may skip its back-off. The limit keeps a stream of storage events from starving the other pods.
+/// How often one pod may skip its back-off. The limit keeps a stream of events from starving the other pods.
 const MAX_SKIPPED_BACKOFFS: u32 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,27 +79,37 @@ impl Pending {
     }
 }
 
+/// The highest priority first, then the order of arrival. A pod arrives again after each attempt, so that it cannot starve later ones.
+type Rank = (Reverse<i32>, u64);
+
 struct Entry {
     pod: Arc<PodInfo>,
     state: State,
-    /// The highest priority first, then the order of arrival.
-    rank: (Reverse<i32>, u64),
+    rank: Rank,
+    /// Whether its cycles may have to wait for an extender.
+    is_extended: bool,
+    /// Whether its last attempt ended with an error, as opposed to a rejection.
+    has_failed: bool,
     last_attempt: Option<Attempt>,
     skipped_backoffs: u32,
 }
 
 impl Entry {
-    fn backoff(&self) -> Duration {
+    fn backoff(&self, config: &Config) -> Duration {
         let failures = self.last_attempt.map_or(0, |attempt| attempt.number).saturating_sub(self.skipped_backoffs);
-        Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF).delay(failures.saturating_sub(1))
+        config.backoff.delay(failures.saturating_sub(1))
     }
 }
 
 /// Holds each pod once, from its creation until the watch shows it bound or deleted.
 #[derive(Default)]
 pub(crate) struct Queue {
+    config: Arc<Config>,
     entries: HashMap<Key, Entry>,
-    active: BTreeMap<(Reverse<i32>, u64), Key>,
+    /// The active pods, indexed by [`Entry::is_extended`].
+    active: [BTreeMap<Rank, Key>; 2],
+    /// The pods in back-off that [`Queue::end_one_backoff`] may activate.
+    skippable: BTreeMap<Rank, Key>,
     timers: BTreeSet<(Instant, Key)>,
     /// By plugin, the pods that it rejected in their last attempt and that are not active again yet.
     rejected: HashMap<&'static str, HashSet<Key>>,
@@ -111,13 +118,24 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
+    pub(crate) fn new(config: Arc<Config>) -> Self {
+        Self { config, ..Self::default() }
+    }
+
+    /// The latest version of a pod.
+    pub(crate) fn get(&self, key: &Key) -> Option<&Arc<PodInfo>> {
+        self.entries.get(key).map(|entry| &entry.pod)
+    }
+
     /// Adds a pod, or updates it. A change of its spec, its labels or the names of its generated claims makes it active.
     pub(crate) fn upsert(&mut self, pod: Arc<PodInfo>) {
         let key = pod.key.clone();
         let Some(entry) = self.entries.get_mut(&key) else {
             self.arrivals += 1;
             let rank = (Reverse(pod.priority), self.arrivals);
-            self.entries.insert(key.clone(), Entry { pod, state: State::Gated, rank, last_attempt: None, skipped_backoffs: 0 });
+            let is_extended = self.config.extenders.checks_nodes(&pod) || self.config.extenders.checks_victims(&pod);
+            let entry = Entry { pod, state: State::Gated, rank, is_extended, has_failed: false, last_attempt: None, skipped_backoffs: 0 };
+            self.entries.insert(key.clone(), entry);
             self.pending.gated += 1;
             return self.activate(&key);
         };
@@ -137,17 +155,27 @@ impl Queue {
     }
 
     /// Takes the next pod to schedule. It stays in flight until [`Queue::done`] or [`Queue::remove`].
-    pub(crate) fn pop(&mut self, now: Instant) -> Option<Arc<PodInfo>> {
+    pub(crate) fn pop(&mut self, extenders_are_free: bool, now: Instant) -> Option<Arc<PodInfo>> {
         while let Some((_, key)) = self.timers.first().filter(|(at, _)| *at <= now).cloned() {
             self.activate(&key);
         }
-        let (_, key) = self.active.pop_first()?;
+        let usable = self.active.iter_mut().take(if extenders_are_free { 2 } else { 1 });
+        let key = usable.filter_map(BTreeMap::first_entry).min_by_key(|first| *first.key())?.remove();
         let entry = self.entries.get_mut(&key)?;
         entry.state = State::InFlight(QueueingHint::Skip);
         self.pending.active -= 1;
         let (before, first_started) = entry.last_attempt.map_or((0, now), |last| (last.number, last.first_started));
         entry.last_attempt = Some(Attempt { number: before.saturating_add(1), started: now, first_started });
         Some(entry.pod.clone())
+    }
+
+    /// For a scheduler with nothing to do: activates a pod that was rejected and that an event may have helped. Returns whether there was one.
+    /// The back-off after an error is never cut short, since it protects the API server or an extender.
+    pub(crate) fn end_one_backoff(&mut self) -> bool {
+        let Some((_, key)) = self.skippable.pop_first() else { return false };
+        self.entries.entry(key.clone()).and_modify(|entry| entry.skipped_backoffs += 1);
+        self.activate(&key);
+        true
     }
 
     pub(crate) fn last_attempt(&self, key: &Key) -> Option<Attempt> {
@@ -176,6 +204,10 @@ impl Queue {
         else {
             return;
         };
+        self.arrivals += 1;
+        self.entries
+            .entry(pod.key.clone())
+            .and_modify(|entry| (entry.rank.1, entry.has_failed) = (self.arrivals, hint != QueueingHint::Skip));
         self.set_state(&pod.key, State::Unschedulable { since: now });
         self.requeue(&pod.key, hint.max(arrived), now);
     }
@@ -186,7 +218,9 @@ impl Queue {
         if *event == ClusterEvent::NodeAdded {
             hints.extend(self.entries.keys().map(|key| (key.clone(), QueueingHint::AfterBackoff)));
         }
-        for plugin in PLUGINS.iter().filter(|plugin| plugin.requeues_on(event)) {
+        // What an extender depends on is not known.
+        hints.extend(self.rejected.get(EXTENDER).into_iter().flatten().map(|key| (key.clone(), QueueingHint::AfterBackoff)));
+        for plugin in PLUGINS.iter().map(|known| &known.plugin).filter(|plugin| plugin.requeues_on(event)) {
             let entries = self.rejected.get(plugin.name()).into_iter().flatten().filter_map(|key| self.entries.get(key));
             for entry in entries {
                 match (plugin.queueing_hint(event, &entry.pod), entry.state) {
@@ -198,7 +232,7 @@ impl Queue {
         hints.into_iter().for_each(|(key, hint)| self.requeue(&key, hint, now));
     }
 
-    fn requeue(&mut self, key: &Key, hint: QueueingHint, now: Instant) {
+    pub(crate) fn requeue(&mut self, key: &Key, hint: QueueingHint, now: Instant) {
         let Some(entry) = self.entries.get_mut(key).filter(|_| hint != QueueingHint::Skip) else { return };
         let until = match entry.state {
             State::Gated | State::Active => return,
@@ -207,7 +241,7 @@ impl Queue {
                 return;
             }
             State::Backoff { until } => until,
-            State::Unschedulable { since } => since + entry.backoff(),
+            State::Unschedulable { since } => since + entry.backoff(&self.config),
         };
         if until <= now {
             self.activate(key);
@@ -222,7 +256,8 @@ impl Queue {
     /// Runs PreEnqueue, and makes the pod active if it passes.
     fn activate(&mut self, key: &Key) {
         let Some(entry) = self.entries.get(key) else { return };
-        let passes = PLUGINS.iter().all(|plugin| plugin.pre_enqueue(&entry.pod));
+        let profile = self.config.profile(&entry.pod);
+        let passes = profile.is_some_and(|profile| profile.plugins(Stage::PreEnqueue).all(|plugin| plugin.pre_enqueue(&entry.pod)));
         self.set_state(key, if passes { State::Active } else { State::Gated });
     }
 
@@ -236,14 +271,17 @@ impl Queue {
         if let Some(count) = self.pending.count_of(state) {
             *count += 1;
         }
-        if old == State::Active {
-            self.active.remove(&entry.rank);
-        }
+        let active = &mut self.active[usize::from(entry.is_extended)];
+        active.remove(&entry.rank);
+        self.skippable.remove(&entry.rank);
         if let Some(at) = old.timer() {
             self.timers.remove(&(at, key.clone()));
         }
         if state == State::Active {
-            self.active.insert(entry.rank, key.clone());
+            active.insert(entry.rank, key.clone());
+        }
+        if matches!(state, State::Backoff { .. }) && !entry.has_failed && entry.skipped_backoffs < MAX_SKIPPED_BACKOFFS {
+            self.skippable.insert(entry.rank, key.clone());
         }
         if let Some(at) = state.timer() {
             self.timers.insert((at, key.clone()));

@@ -14,6 +14,7 @@ use tricorn_client::{Change, Informers, Kind, Objects, Recorder, catch_panic};
 use crate::SCHEDULER_NAME;
 use crate::actions::Executor;
 use crate::cache::{Delta, PodInfo};
+use crate::config::Config;
 use crate::framework::TieBreak;
 use crate::metrics::{self, PendingGauges};
 use crate::scheduler::{Outcome, Scheduler, Update};
@@ -24,6 +25,8 @@ const MAX_CONCURRENT_ACTIONS: usize = 64;
 /// What the scheduler needs from the process that runs it.
 #[derive(Clone)]
 pub struct Context {
+    /// The profiles and extenders.
+    pub config: Arc<Config>,
     /// The API client, with the scheduler's identity.
     pub client: Client,
     /// The shared informers.
@@ -37,8 +40,8 @@ pub struct Context {
 /// Schedules pods until `context.shutdown` is cancelled.
 pub fn run(context: Context) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let Context { client, informers, recorder, shutdown } = context;
-        let executor = Arc::new(Executor { api: Objects::new(client, SCHEDULER_NAME), recorder: recorder.named(SCHEDULER_NAME) });
+        let Context { config, client, informers, recorder, shutdown } = context;
+        let executor = Arc::new(Executor { config, api: Objects::new(client, SCHEDULER_NAME), recorder });
         let mut tasks = JoinSet::new();
         shutdown
             .run_until_cancelled(async {
@@ -100,8 +103,7 @@ fn subscribe<K: Kind>(
 }
 
 async fn schedule(mut updates: UnboundedReceiver<Update>, executor: &Arc<Executor>, tasks: &mut JoinSet<(Arc<PodInfo>, Outcome)>) {
-    let mut scheduler = Scheduler::default();
-    let mut start = 0_usize;
+    let mut scheduler = Scheduler::new(executor.config.clone());
     let pending = PendingGauges::new();
     loop {
         for _ in 0..updates.len() {
@@ -112,27 +114,27 @@ async fn schedule(mut updates: UnboundedReceiver<Update>, executor: &Arc<Executo
             finish(&mut scheduler, joined);
         }
         let has_capacity = tasks.len() < MAX_CONCURRENT_ACTIONS;
-        let tie_break = TieBreak { start, random: rand::rng().random_range(0..usize::MAX) };
+        let tie_break = TieBreak { start: rand::rng().random_range(0..usize::MAX), random: rand::rng().random_range(0..usize::MAX) };
         let now = Instant::now();
         let next = has_capacity.then(|| scheduler.next_action(tie_break, now)).flatten();
         pending.set(scheduler.queue().pending());
         if let Some((pod, action)) = next {
             let attempt = scheduler.queue().last_attempt(&pod.key);
-            // An action that follows PreBind belongs to an earlier cycle.
-            if attempt.is_some_and(|attempt| attempt.started == now) {
-                metrics::record_cycle(&action, now.elapsed());
-            }
-            start = start.wrapping_add(1);
+            // An action that follows PreBind or an extender's answer belongs to an earlier cycle.
+            metrics::record_action(&action, attempt.is_some_and(|attempt| attempt.started == now).then(|| now.elapsed()));
             let executor = executor.clone();
             tasks.spawn(async move {
                 let outcome = catch_panic("scheduler", executor.execute(&pod, action)).await.unwrap_or(Outcome::Failed);
                 if let Some(attempt) = attempt {
-                    metrics::record_outcome(attempt, &outcome, Instant::now());
+                    metrics::record_outcome(pod.scheduler_name(), attempt, &outcome, Instant::now());
                 }
                 (pod, outcome)
             });
             // A long queue must not keep other tasks from running.
             tokio::task::yield_now().await;
+            continue;
+        }
+        if has_capacity && scheduler.end_one_backoff() {
             continue;
         }
         let timer = scheduler.next_timer().filter(|_| has_capacity).unwrap_or_else(|| Instant::now() + Duration::from_hours(1));

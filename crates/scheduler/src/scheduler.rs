@@ -1,5 +1,6 @@
 //! The scheduler's state and decisions, without I/O: updates and the results of writes go in, actions come out.
 
+mod cycle;
 #[cfg(test)]
 mod tests;
 mod updates;
@@ -12,16 +13,22 @@ use tricorn_client::Key;
 
 pub(crate) use self::updates::Update;
 use crate::cache::{Cache, PodInfo};
-use crate::framework::{ClusterEvent, FitError, PostFilterResult, Preemption, QueueingHint, Release, Reservation, TieBreak, select_node};
-use crate::plugins::PLUGINS;
+use crate::config::Config;
+use crate::extender::{Answer, Question};
+use crate::framework::{ClusterEvent, Preemption, QueueingHint, Release, Reservation, TieBreak};
 use crate::queue::{Nominator, Queue};
 
 /// Reservations with the names of their plugins.
 pub(crate) type Reservations = Vec<(&'static str, Arc<dyn Reservation>)>;
 
-/// Writes to the API on behalf of one pod. A pod has at most one action at a time, so a late report cannot overwrite its binding.
+/// Requests on behalf of one pod. A pod has at most one action at a time, so a late report cannot overwrite its binding.
 pub(crate) enum Action {
-    PreBind(Reservations),
+    Ask(Question),
+    /// Nominates the node, so that others know where the pod will run, and makes PreBind's writes.
+    PreBind {
+        node: String,
+        reservations: Reservations,
+    },
     Bind {
         node: String,
     },
@@ -29,6 +36,8 @@ pub(crate) enum Action {
     Preempt {
         message: String,
         preemption: Preemption,
+        /// Pods of lower priority that were nominated for the same node.
+        displaced: Vec<Arc<PodInfo>>,
     },
     Release {
         message: String,
@@ -45,6 +54,7 @@ pub(crate) enum Action {
 
 /// How an [`Action`] ended.
 pub(crate) enum Outcome {
+    Answered(Answer),
     PreBindWritten,
     PreBindFailed {
         plugin: &'static str,
@@ -63,17 +73,11 @@ struct PreBinding {
     node: String,
     reservations: Reservations,
     /// Set once PreBind's writes are done. From then on the pod waits without occupying a task.
-    deadline: Option<Instant>,
+    written: Option<Instant>,
 }
 
-impl PreBinding {
-    fn timeout(&self) -> std::time::Duration {
-        self.reservations.iter().map(|(_, reservation)| reservation.timeout()).max().unwrap_or_default()
-    }
-}
-
-#[derive(Default)]
 pub(crate) struct Scheduler {
+    config: Arc<Config>,
     cache: Cache,
     queue: Queue,
     nominator: Nominator,
@@ -81,19 +85,38 @@ pub(crate) struct Scheduler {
     /// When the pods in `pre_binding` must be checked: at their first deadline, or at once after a change.
     next_pre_bind_check: Option<Instant>,
     actions: VecDeque<(Arc<PodInfo>, Action)>,
+    /// The pod about which the extenders are being asked. They are asked about one at a time, as kube-scheduler does.
+    asking: Option<Arc<PodInfo>>,
+    answered: Option<(Arc<PodInfo>, Answer)>,
 }
 
 impl Scheduler {
+    pub(crate) fn new(config: Arc<Config>) -> Self {
+        let (cache, nominator, pre_binding, actions) = Default::default();
+        let queue = Queue::new(config.clone());
+        Self { config, cache, queue, nominator, pre_binding, next_pre_bind_check: None, actions, asking: None, answered: None }
+    }
+
     /// Returns the next action to start. If none is pending, it schedules the next pod of the queue.
     pub(crate) fn next_action(&mut self, tie_break: TieBreak, now: Instant) -> Option<(Arc<PodInfo>, Action)> {
         if self.next_pre_bind_check.is_some_and(|at| at <= now) {
             self.check_pre_binds(now);
         }
         self.actions.pop_front().or_else(|| {
-            let pod = self.queue.pop(now)?;
-            let action = self.schedule(&pod, tie_break, now);
+            // The pod may have been deleted or bound while the extenders were asked.
+            let answered = self.answered.take().and_then(|(asked, answer)| {
+                Some((self.queue.get(&asked.key).filter(|pod| pod.is_same_pod(&asked))?.clone(), Some(answer)))
+            });
+            let (pod, answer) = answered.or_else(|| Some((self.queue.pop(self.asking.is_none(), now)?, None)))?;
+            let config = self.config.clone();
+            let action = self.schedule(config.profile(&pod)?, &pod, answer, tie_break, now);
             Some((pod, action))
         })
+    }
+
+    /// See [`Queue::end_one_backoff`].
+    pub(crate) fn end_one_backoff(&mut self) -> bool {
+        self.queue.end_one_backoff()
     }
 
     pub(crate) fn queue(&self) -> &Queue {
@@ -107,13 +130,15 @@ impl Scheduler {
 
     /// Takes the result of an action. The pod may have been deleted, or replaced by another with its name, in the meantime.
     pub(crate) fn finish(&mut self, pod: &Arc<PodInfo>, outcome: Outcome, now: Instant) {
+        self.asking.take_if(|asked| Arc::ptr_eq(asked, pod));
         let pre_binding = self.pre_binding.get_mut(&pod.key).filter(|waiting| waiting.pod.is_same_pod(pod));
         match (outcome, pre_binding) {
+            (Outcome::Answered(answer), _) => self.answered = Some((pod.clone(), answer)),
             (Outcome::PreBindWritten, Some(waiting)) => {
-                waiting.deadline = Some(now + waiting.timeout());
+                waiting.written = Some(now);
                 self.next_pre_bind_check = Some(now);
             }
-            (Outcome::PreBindFailed { plugin, error }, Some(_)) => self.fail_pre_bind(pod, plugin, &error, now),
+            (Outcome::PreBindFailed { plugin, error }, Some(_)) => self.fail_pre_bind(pod, pre_bind_error(plugin, &error), now),
             (Outcome::PreBindWritten | Outcome::PreBindFailed { .. } | Outcome::Bound, _) => {}
             (Outcome::Unschedulable, _) => self.queue.done(pod, QueueingHint::Skip, now),
             (Outcome::Failed, waiting) => {
@@ -127,88 +152,38 @@ impl Scheduler {
         }
     }
 
-    /// One scheduling cycle. Capacity that is kept for nominated pods of at least the same priority is not available, not even by
-    /// preempting the same victims again.
-    fn schedule(&mut self, pod: &Arc<PodInfo>, tie_break: TieBreak, now: Instant) -> Action {
-        self.cache.devices.claims.expire(now);
-        let result = self.cache.with_nominated(&self.nominator.ahead_of(pod), |cache| {
-            select_node(PLUGINS, pod, cache, tie_break).map_err(|error| {
-                let post_filter = PLUGINS.iter().find_map(|plugin| plugin.post_filter(pod, cache, &error));
-                (error, post_filter)
-            })
-        });
-        match result {
-            Ok(node) => self.assume(pod, node, now),
-            Err((error, _)) if error.filter_error.is_some() => Action::ReportError { message: error.to_string() },
-            Err((error, post_filter)) => self.reject(pod, *error, post_filter, now),
-        }
-    }
-
-    /// Counts the pod on its node from now on, and runs Reserve.
-    fn assume(&mut self, pod: &Arc<PodInfo>, node: String, now: Instant) -> Action {
-        self.remove_nomination(pod, now);
-        self.cache.set_pod(pod.clone(), &node);
-        let reservations: Reservations =
-            PLUGINS.iter().filter_map(|plugin| Some((plugin.name(), plugin.reserve(pod, &node, &mut self.cache)?))).collect();
-        if reservations.is_empty() {
-            return Action::Bind { node };
-        }
-        self.pre_binding.insert(pod.key.clone(), PreBinding { pod: pod.clone(), node, reservations: reservations.clone(), deadline: None });
-        Action::PreBind(reservations)
-    }
-
-    fn reject(&mut self, pod: &Arc<PodInfo>, mut error: FitError, post_filter: Option<PostFilterResult>, now: Instant) -> Action {
-        let (nominated_node, preemption);
-        (nominated_node, preemption, error.post_filter) = match post_filter {
-            Some(PostFilterResult::Preempt(preemption)) => (Some(preemption.node.clone()), Some(preemption), None),
-            Some(PostFilterResult::Wait(reason)) => (pod.nominated_node().map(str::to_owned), None, Some(reason)),
-            Some(PostFilterResult::Unschedulable(reason)) => (None, None, Some(reason)),
-            Some(PostFilterResult::Release { reason, release }) => {
-                return Action::Release { message: format!("{error} {reason}"), release };
-            }
-            None => (None, None, None),
-        };
-        match &nominated_node {
-            Some(node) if self.nominator.nominate(pod, node) => self.queue.on_event(&ClusterEvent::PodRemoved, now),
-            Some(_) => {}
-            None => self.remove_nomination(pod, now),
-        }
-        self.queue.reject(&pod.key, &error.plugins);
-        let message = error.to_string();
-        match preemption {
-            Some(preemption) => Action::Preempt { message, preemption },
-            None => Action::ReportUnschedulable { message, nominated_node },
-        }
-    }
-
     /// Binds the waiting pods whose reservations are ready, and fails those whose reservations never will be.
     fn check_pre_binds(&mut self, now: Instant) {
-        let mut ended = Vec::new();
+        let (mut ended, mut deadlines) = (Vec::new(), Vec::new());
         for waiting in self.pre_binding.values() {
-            let Some(deadline) = waiting.deadline else { continue };
+            let Some(written) = waiting.written else { continue };
             let ready = waiting.reservations.iter().try_fold(true, |all, (plugin, reservation)| match reservation.is_ready(&self.cache) {
-                Ok(false) if deadline <= now => Err((*plugin, format!("timed out after {} seconds", waiting.timeout().as_secs()))),
-                Ok(ready) => Ok(all && ready),
-                Err(error) => Err((*plugin, error)),
+                Ok(true) => Ok(all),
+                Ok(false) if now < written + reservation.timeout() => {
+                    deadlines.push(written + reservation.timeout());
+                    Ok(false)
+                }
+                Ok(false) => Err(pre_bind_error(plugin, &format!("timed out after {} seconds", reservation.timeout().as_secs()))),
+                Err(error) => Err(pre_bind_error(plugin, &error)),
             });
             if ready != Ok(false) {
                 ended.push((waiting.pod.clone(), ready));
             }
         }
         for (pod, ready) in ended {
-            if let Err((plugin, error)) = ready {
-                self.fail_pre_bind(&pod, plugin, &error, now);
+            if let Err(message) = ready {
+                self.fail_pre_bind(&pod, message, now);
             } else if let Some(node) = self.unreserve(&pod.key) {
                 self.actions.push_back((pod, Action::Bind { node }));
             }
         }
-        self.next_pre_bind_check = self.pre_binding.values().filter_map(|waiting| waiting.deadline).min();
+        self.next_pre_bind_check = deadlines.into_iter().min();
     }
 
-    fn fail_pre_bind(&mut self, pod: &Arc<PodInfo>, plugin: &str, error: &str, now: Instant) {
+    fn fail_pre_bind(&mut self, pod: &Arc<PodInfo>, message: String, now: Instant) {
         self.cancel_pre_bind(&pod.key, now);
         self.forget_assumed(pod, now);
-        self.actions.push_back((pod.clone(), Action::ReportError { message: format!("running PreBind plugin {plugin:?}: {error}") }));
+        self.actions.push_back((pod.clone(), Action::ReportError { message }));
     }
 
     fn cancel_pre_bind(&mut self, key: &Key, now: Instant) {
@@ -233,9 +208,21 @@ impl Scheduler {
         }
     }
 
+    fn set_nomination(&mut self, pod: &Arc<PodInfo>, node: Option<&str>, now: Instant) {
+        match node {
+            Some(node) if self.nominator.nominate(pod, node) => self.queue.on_event(&ClusterEvent::PodRemoved, now),
+            Some(_) => {}
+            None => self.remove_nomination(pod, now),
+        }
+    }
+
     fn remove_nomination(&mut self, pod: &PodInfo, now: Instant) {
         if self.nominator.remove(pod) {
             self.queue.on_event(&ClusterEvent::PodRemoved, now);
         }
     }
+}
+
+fn pre_bind_error(plugin: &str, error: &str) -> String {
+    format!("running PreBind plugin {plugin:?}: {error}")
 }

@@ -1,13 +1,30 @@
 //! Objects for tests, and a driver that runs the scheduler without an API server.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, from_value, json};
 
 use crate::cache::{Delta, PodInfo};
-use crate::framework::TieBreak;
+use crate::config::Config;
+use crate::framework::{Profile, TieBreak};
 use crate::scheduler::{Action, Outcome, Scheduler, Update};
+
+pub(crate) fn default_profile() -> &'static Profile {
+    static CONFIG: LazyLock<Config> = LazyLock::new(Config::default);
+    &CONFIG.profiles[0]
+}
+
+/// Parses a KubeSchedulerConfiguration with these fields.
+pub(crate) fn config(fields: Value) -> Result<Config, String> {
+    let file = with(with(fields, "/apiVersion", json!("kubescheduler.config.k8s.io/v1")), "/kind", json!("KubeSchedulerConfiguration"));
+    Config::parse(&file.to_string())
+}
+
+/// The fields of a configuration that gives one plugin its arguments.
+pub(crate) fn plugin_args(name: &str, args: Value) -> Value {
+    json!({"profiles": [{"pluginConfig": [{"name": name, "args": args}]}]})
+}
 
 /// Sets the field at a path such as `/spec/nodeName`.
 pub(crate) fn with(mut object: Value, path: &str, value: Value) -> Value {
@@ -41,12 +58,19 @@ pub(crate) fn on(node: &str, pod: Value) -> Value {
 /// A scheduler with the nodes `w1` and `w2`. Its clock moves only by [`Driver::wait`].
 pub(crate) struct Driver {
     pub(crate) scheduler: Scheduler,
+    pub(crate) config: Arc<Config>,
     pub(crate) now: Instant,
 }
 
 impl Driver {
     pub(crate) fn new(objects: impl IntoIterator<Item = Value>) -> Self {
-        let mut driver = Self { scheduler: Scheduler::default(), now: Instant::now() };
+        Self::configured(json!({}), objects)
+    }
+
+    /// With these fields of a KubeSchedulerConfiguration.
+    pub(crate) fn configured(fields: Value, objects: impl IntoIterator<Item = Value>) -> Self {
+        let config = Arc::new(config(fields).unwrap());
+        let mut driver = Self { scheduler: Scheduler::new(config.clone()), config, now: Instant::now() };
         [node("w1"), node("w2")].into_iter().chain(objects).for_each(|object| driver.apply(object));
         driver
     }
@@ -74,6 +98,7 @@ impl Driver {
             "ResourceSlice" => Update::ResourceSlice(Delta { deleted, ..delta(object) }),
             "ResourceClaim" => Update::ResourceClaim(Delta { deleted, ..delta(object) }),
             "DeviceTaintRule" => Update::DeviceTaintRule(Delta { deleted, ..delta(object) }),
+            "Service" => Update::Service(Delta { deleted, ..delta(object) }),
             kind => panic!("unexpected kind {kind}"),
         };
         self.scheduler.apply(update, self.now);
@@ -91,20 +116,41 @@ impl Driver {
     pub(crate) fn run(&mut self) -> Vec<String> {
         let mut lines = Vec::new();
         while let Some((pod, action)) = self.next_action() {
-            let (line, outcome) = match action {
-                Action::PreBind(_) => ("pre-bind".to_owned(), Outcome::PreBindWritten),
-                Action::Bind { node } => (format!("bind {node}"), Outcome::Bound),
-                Action::Preempt { preemption, .. } => {
-                    let victims: Vec<&str> = preemption.victims.iter().map(|victim| victim.key.name.as_str()).collect();
-                    (format!("preempt {} on {}", victims.join(", "), preemption.node), Outcome::Unschedulable)
-                }
-                Action::ReportUnschedulable { message, .. } => (message, Outcome::Unschedulable),
-                Action::ReportError { message } | Action::Release { message, .. } => (message, Outcome::Failed),
-            };
-            lines.push(format!("{}: {line}", pod.key.name));
-            self.scheduler.finish(&pod, outcome, self.now);
+            lines.push(self.succeed(&pod, action));
         }
         lines
+    }
+
+    /// Like [`Driver::run`], but really asks the extenders.
+    pub(crate) async fn run_with_extenders(&mut self) -> Vec<String> {
+        let mut lines = Vec::new();
+        while let Some((pod, action)) = self.next_action() {
+            match action {
+                Action::Ask(question) => match self.config.extenders.ask(&pod, question).await {
+                    Ok(answer) => self.scheduler.finish(&pod, Outcome::Answered(answer), self.now),
+                    Err(message) => lines.push(self.succeed(&pod, Action::ReportError { message })),
+                },
+                action => lines.push(self.succeed(&pod, action)),
+            }
+        }
+        lines
+    }
+
+    fn succeed(&mut self, pod: &Arc<PodInfo>, action: Action) -> String {
+        let (line, outcome) = match action {
+            Action::Ask(_) => panic!("{} needs an extender", pod.key),
+            Action::PreBind { .. } => ("pre-bind".to_owned(), Outcome::PreBindWritten),
+            Action::Bind { node } => (format!("bind {node}"), Outcome::Bound),
+            Action::Preempt { preemption, displaced, .. } => {
+                let victims: Vec<&str> = preemption.victims.iter().map(|victim| victim.key.name.as_str()).collect();
+                let displaced: String = displaced.iter().map(|other| format!(", displace {}", other.key.name)).collect();
+                (format!("preempt {} on {}{displaced}", victims.join(", "), preemption.node), Outcome::Unschedulable)
+            }
+            Action::ReportUnschedulable { message, .. } => (message, Outcome::Unschedulable),
+            Action::ReportError { message } | Action::Release { message, .. } => (message, Outcome::Failed),
+        };
+        self.scheduler.finish(pod, outcome, self.now);
+        format!("{}: {line}", pod.key.name)
     }
 
     /// Asserts that [`Driver::run`] yields these lines, or lines that contain them.

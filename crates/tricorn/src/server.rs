@@ -114,7 +114,13 @@ async fn serve(
         ..tricorn_controllers::Config::default()
     });
     let stop_leader = CancellationToken::new();
-    let components = LeaderComponents { name: name.clone(), api: api.clone(), controllers, disabled: config.disabled.clone() };
+    let components = LeaderComponents {
+        name: name.clone(),
+        api: api.clone(),
+        controllers,
+        scheduler: config.scheduler.clone(),
+        disabled: config.disabled.clone(),
+    };
     let leader = tokio::spawn(rotation::lead(components, store.clone(), certificates.clone(), stop_leader.clone()));
 
     let stop_services = stop.child_token();

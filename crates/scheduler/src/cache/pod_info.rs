@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, Toleration, TopologySpreadConstraint, Volume, WeightedPodAffinityTerm};
+use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, TopologySpreadConstraint, Volume, WeightedPodAffinityTerm};
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use kube::core::Selector;
 use tricorn_client::pod_resources::{HostPort, host_ports, pod_non_zero_requests, pod_requests_with_status};
 use tricorn_client::{Key, volumes};
 
 use super::{AffinityTerm, Resources, parse_selector};
+use crate::SCHEDULER_NAME;
 
 /// One topology spread constraint.
 #[derive(Clone, Debug)]
@@ -24,6 +26,22 @@ pub(crate) struct SpreadConstraint {
     pub(crate) honors_affinity: bool,
     /// Only nodes whose taints the pod tolerates count.
     pub(crate) honors_taints: bool,
+}
+
+impl SpreadConstraint {
+    /// `selector` takes the place of the constraint's own.
+    pub(crate) fn new(constraint: &TopologySpreadConstraint, selector: Option<Selector>) -> Self {
+        Self {
+            topology_key: constraint.topology_key.clone(),
+            max_skew: i64::from(constraint.max_skew),
+            min_domains: constraint.min_domains.and_then(|count| usize::try_from(count).ok()),
+            // As upstream, an empty selector counts no pods.
+            selector: selector.filter(|selector| !selector.selects_all()),
+            hard: constraint.when_unsatisfiable == "DoNotSchedule",
+            honors_affinity: constraint.node_affinity_policy.as_deref() != Some("Ignore"),
+            honors_taints: constraint.node_taints_policy.as_deref() == Some("Honor"),
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -80,13 +98,26 @@ impl PodInfo {
         self.pod.metadata.uid == other.pod.metadata.uid
     }
 
+    pub(crate) fn uid(&self) -> &str {
+        self.pod.metadata.uid.as_deref().unwrap_or("")
+    }
+
+    pub(crate) fn scheduler_name(&self) -> &str {
+        self.pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref()).unwrap_or(SCHEDULER_NAME)
+    }
+
+    /// A pod that has not started counts as the youngest.
+    pub(crate) fn start_time(&self) -> Timestamp {
+        self.pod.status.as_ref().and_then(|status| status.start_time.as_ref()).map_or(Timestamp::MAX, |time| time.0)
+    }
+
     /// The node that the pod is bound to. An assumed pod has none.
     pub(crate) fn node_name(&self) -> Option<&str> {
         self.pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
     }
 
     pub(crate) fn nominated_node(&self) -> Option<&str> {
-        self.pod.status.as_ref()?.nominated_node_name.as_deref()
+        self.pod.status.as_ref()?.nominated_node_name.as_deref().filter(|name| !name.is_empty())
     }
 
     pub(crate) fn is_terminating(&self) -> bool {
@@ -95,10 +126,6 @@ impl PodInfo {
 
     pub(crate) fn labels(&self) -> &BTreeMap<String, String> {
         self.pod.labels()
-    }
-
-    pub(crate) fn tolerations(&self) -> &[Toleration] {
-        self.pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default()
     }
 
     pub(crate) fn volumes(&self) -> &[Volume] {
@@ -121,15 +148,7 @@ fn spread(pod: &Pod) -> Vec<SpreadConstraint> {
                 selector.match_labels.get_or_insert_with(BTreeMap::new).insert(key.clone(), value.clone());
             }
         }
-        SpreadConstraint {
-            topology_key: constraint.topology_key.clone(),
-            max_skew: i64::from(constraint.max_skew),
-            min_domains: constraint.min_domains.and_then(|count| usize::try_from(count).ok()),
-            selector: parse_selector(selector.as_ref()),
-            hard: constraint.when_unsatisfiable == "DoNotSchedule",
-            honors_affinity: constraint.node_affinity_policy.as_deref() != Some("Ignore"),
-            honors_taints: constraint.node_taints_policy.as_deref() == Some("Honor"),
-        }
+        SpreadConstraint::new(constraint, parse_selector(selector.as_ref()))
     };
     spec.topology_spread_constraints.iter().flatten().map(read).collect()
 }

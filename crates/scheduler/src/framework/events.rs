@@ -25,7 +25,7 @@ pub(crate) enum ClusterEvent {
     StorageClass,
     /// A CSIDriver or a CSIStorageCapacity changed.
     StorageCapacity,
-    /// The drivers in a CSINode changed, or a VolumeAttachment was deleted.
+    /// A CSIDriver or the drivers in a CSINode changed, or a VolumeAttachment was deleted.
     VolumeLimits,
     /// This ResourceClaim was created, or its status changed.
     ResourceClaim(Key),

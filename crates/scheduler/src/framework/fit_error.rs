@@ -41,7 +41,7 @@ pub(crate) struct FitError {
 }
 
 impl FitError {
-    pub(super) fn new(node_count: usize) -> Self {
+    pub(crate) fn new(node_count: usize) -> Self {
         Self { node_count, ..Self::default() }
     }
 
@@ -49,12 +49,16 @@ impl FitError {
         Self { pre_filter: Some(reason), plugins: [plugin].into(), ..Self::new(node_count) }
     }
 
-    pub(super) fn record(&mut self, node: &str, plugin: &'static str, rejection: Rejection) {
+    pub(crate) fn record(&mut self, node: &str, plugin: &'static str, rejection: Rejection) {
         self.plugins.insert(plugin);
         if rejection.resolvable {
             self.resolvable_nodes.insert(node.to_owned());
         }
         rejection.reasons.into_iter().for_each(|reason| *self.reasons.entry(reason).or_insert(0) += 1);
+    }
+
+    pub(crate) fn resolvable_count(&self) -> usize {
+        self.resolvable_nodes.len()
     }
 
     /// Whether the node might pass the filters with fewer pods on it.
@@ -88,12 +92,12 @@ mod tests {
         let mut error = FitError::new(3);
         error.record("w1", "NodeResourcesFit", Rejection::unschedulable("Insufficient cpu"));
         for node in ["w2", "w3"] {
-            error.record(node, "TaintToleration", Rejection::unresolvable("node(s) had untolerated taint {a: b}"));
+            error.record(node, "TaintToleration", Rejection::unresolvable("node(s) had untolerated taint(s)"));
         }
         error.post_filter = Some("preemption: 0/3 nodes are available: 3 Preemption is not helpful for scheduling.".into());
         assert_eq!(
             error.to_string(),
-            "0/3 nodes are available: 1 Insufficient cpu, 2 node(s) had untolerated taint {a: b}. \
+            "0/3 nodes are available: 1 Insufficient cpu, 2 node(s) had untolerated taint(s). \
              preemption: 0/3 nodes are available: 3 Preemption is not helpful for scheduling."
         );
         assert_eq!(FitError::default().to_string(), "no nodes available to schedule pods");

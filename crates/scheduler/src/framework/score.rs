@@ -6,15 +6,13 @@ pub(crate) const MAX_SCORE: i64 = 100;
 
 /// The Score stage of one plugin for one pod.
 pub(crate) struct Scorer<'a> {
-    weight: i64,
     score: Box<dyn Fn(&NodeInfo) -> i64 + 'a>,
     normalize: fn(&mut [i64]),
 }
 
 impl<'a> Scorer<'a> {
-    /// `weight` is the plugin's weight in upstream's default profile.
-    pub(crate) fn new(weight: i64, score: impl Fn(&NodeInfo) -> i64 + 'a) -> Self {
-        Self { weight, score: Box::new(score), normalize: |_| {} }
+    pub(crate) fn new(score: impl Fn(&NodeInfo) -> i64 + 'a) -> Self {
+        Self { score: Box::new(score), normalize: |_| {} }
     }
 
     /// Adds the step that maps the raw scores of all nodes to the range from 0 to [`MAX_SCORE`].
@@ -23,10 +21,10 @@ impl<'a> Scorer<'a> {
     }
 
     /// Adds the weighted score of each node to its total.
-    pub(super) fn add_to(&self, totals: &mut [i64], nodes: &[&NodeInfo]) {
+    pub(super) fn add_to(&self, totals: &mut [i64], nodes: &[&NodeInfo], weight: i64) {
         let mut scores: Vec<i64> = nodes.iter().map(|node| (self.score)(node)).collect();
         (self.normalize)(&mut scores);
-        totals.iter_mut().zip(scores).for_each(|(total, score)| *total += self.weight * score);
+        totals.iter_mut().zip(scores).for_each(|(total, score)| *total = total.saturating_add(weight * score));
     }
 }
 

@@ -1,31 +1,50 @@
-//! Finds the node where deleting pods of lower priority makes a pod fit at the least cost.
+//! Finds the nodes where deleting pods of lower priority makes a pod fit.
 
 #[cfg(test)]
 mod tests;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::jiff::Timestamp;
 use kube::core::{Selector, SelectorExt};
+use serde::Deserialize;
 
-use super::PLUGINS;
 use crate::cache::{Cache, NodeInfo, PodInfo, parse_selector};
-use crate::framework::{Filters, FitError, Plugin, PostFilterResult, Preemption};
+use crate::framework::args::{Args, decode, ensure};
+use crate::framework::{Filters, FitError, Plugin, PostFilterResult, Preemption, Profile, Rejection};
 
-/// The search ends after this many candidate nodes, or a tenth of all nodes if that is more, unless they all violate a budget.
-const MIN_CANDIDATE_NODES: usize = 100;
+const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 
-pub(super) struct DefaultPreemption;
+/// The search ends once it has both this percentage and this number of candidate nodes, unless they all violate a budget.
+#[derive(Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub(super) struct DefaultPreemption {
+    min_candidate_nodes_percentage: usize,
+    min_candidate_nodes_absolute: usize,
+}
+
+impl Default for DefaultPreemption {
+    fn default() -> Self {
+        Self { min_candidate_nodes_percentage: 10, min_candidate_nodes_absolute: 100 }
+    }
+}
 
 impl Plugin for DefaultPreemption {
     fn name(&self) -> &'static str {
         "DefaultPreemption"
     }
 
-    fn post_filter(&self, pod: &PodInfo, cache: &Cache, error: &FitError) -> Option<PostFilterResult> {
+    fn configure(&self, args: Args) -> Result<Arc<dyn Plugin>, String> {
+        let plugin: Self = decode(args)?;
+        let (percentage, absolute) = (plugin.min_candidate_nodes_percentage, plugin.min_candidate_nodes_absolute);
+        ensure(percentage <= 100, "minCandidateNodesPercentage", "must be from 0 to 100")?;
+        ensure(percentage > 0 || absolute > 0, "minCandidateNodesAbsolute", "cannot be 0 while minCandidateNodesPercentage is 0")?;
+        Ok(Arc::new(plugin))
+    }
+
+    fn post_filter(&self, profile: &Profile, pod: &PodInfo, cache: &Cache, error: &FitError) -> Option<PostFilterResult> {
         let not_eligible = |why: &str| format!("preemption: not eligible due to {why}.");
         let spec = pod.pod.spec.as_ref()?;
         Some(if spec.preemption_policy.as_deref() == Some("Never") {
@@ -33,50 +52,52 @@ impl Plugin for DefaultPreemption {
         } else if has_terminating_victims(pod, cache, error) {
             PostFilterResult::Wait(not_eligible("a terminating pod on the nominated node"))
         } else {
-            find_preemption(pod, cache, error).map_or_else(PostFilterResult::Unschedulable, PostFilterResult::Preempt)
+            let wanted = self.min_candidate_nodes_absolute.max(error.resolvable_count() * self.min_candidate_nodes_percentage / 100);
+            find_candidates(profile, pod, cache, error, wanted).map_or_else(PostFilterResult::Unschedulable, PostFilterResult::Preempt)
         })
     }
 }
 
-/// Whether pods of lower priority are terminating on the pod's nominated node, and that can still help it.
+/// Whether preempted pods of lower priority are terminating on the pod's nominated node, and that can still help it. A pod that was deleted
+/// for another reason does not count, since it may be stuck and the pod would wait for ever.
 fn has_terminating_victims(pod: &PodInfo, cache: &Cache, error: &FitError) -> bool {
+    let was_preempted = |other: &PodInfo| {
+        let mut conditions = other.pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        conditions.any(|it| it.type_ == "DisruptionTarget" && it.status == "True" && it.reason.as_deref() == Some("PreemptionByScheduler"))
+    };
     let node = pod.nominated_node().filter(|name| error.is_resolvable_on(name)).and_then(|name| cache.node(name));
-    node.is_some_and(|node| node.pods.iter().any(|other| other.priority < pod.priority && other.is_terminating()))
+    node.is_some_and(|node| node.pods.iter().any(|other| other.priority < pod.priority && other.is_terminating() && was_preempted(other)))
 }
 
-/// Returns the cheapest preemption, or upstream's message for why there is none.
-fn find_preemption(pod: &PodInfo, cache: &Cache, error: &FitError) -> Result<Preemption, String> {
-    let mut reasons: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut best: Option<(Cost, Preemption)> = None;
+/// Returns at least one way to preempt, or upstream's message for why there is none.
+fn find_candidates(profile: &Profile, pod: &PodInfo, cache: &Cache, error: &FitError, wanted: usize) -> Result<Vec<Preemption>, String> {
+    let (mut candidates, mut failures): (Vec<Preemption>, _) = (Vec::new(), FitError::new(cache.node_count()));
     let mut budgets = Budgets { cache, by_namespace: HashMap::new() };
     // PreFilter may visit every pod, and usually no pod has a lower priority, so it runs only when needed.
-    let (mut candidates, mut filters) = (0, None);
+    let mut filters = None;
     for node in cache.nodes() {
-        if !error.is_resolvable_on(node.name()) {
-            *reasons.entry("Preemption is not helpful for scheduling").or_insert(0) += 1;
-            continue;
-        }
-        if candidates >= MIN_CANDIDATE_NODES.max(cache.node_count() / 10) && best.as_ref().is_some_and(|(cost, _)| cost.violations == 0) {
+        if candidates.len() >= wanted && candidates.iter().any(|candidate| candidate.violations == 0) {
             break;
         }
-        if node.pods.iter().any(|other| other.priority < pod.priority)
-            && let Ok(filters) = filters.get_or_insert_with(|| Filters::new(PLUGINS, pod, cache))
-            && let Some(victims) = select_victims(pod, filters, node, &mut budgets)
+        let victims = if !error.is_resolvable_on(node.name()) {
+            Err(Rejection::unresolvable("Preemption is not helpful for scheduling"))
+        } else if node.pods.iter().any(|other| other.priority < pod.priority)
+            && let Ok(filters) = filters.get_or_insert_with(|| Filters::new(profile, pod, cache))
         {
-            candidates += 1;
-            let cost = Cost::of(&victims);
-            if best.as_ref().is_none_or(|(lowest, _)| cost < *lowest) {
-                let victims = victims.into_iter().map(|victim| victim.pod.clone()).collect();
-                best = Some((cost, Preemption { node: node.name().to_owned(), victims }));
-            }
+            select_victims(pod, filters, node, &mut budgets)
         } else {
-            *reasons.entry("No preemption victims found for incoming pod").or_insert(0) += 1;
+            Err(Rejection::unresolvable(NO_VICTIMS))
+        };
+        match victims {
+            Ok(victims) => candidates.push(Preemption {
+                node: node.name().to_owned(),
+                violations: victims.iter().filter(|victim| victim.violates_budget).count(),
+                victims: victims.into_iter().map(|victim| victim.pod.clone()).collect(),
+            }),
+            Err(rejection) => failures.record(node.name(), "DefaultPreemption", rejection),
         }
     }
-    best.map(|(_, preemption)| preemption).ok_or_else(|| {
-        let parts: Vec<String> = reasons.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
-        format!("preemption: 0/{} nodes are available: {}.", cache.node_count(), parts.join(", "))
-    })
+    if candidates.is_empty() { Err(format!("preemption: {failures}")) } else { Ok(candidates) }
 }
 
 struct Victim<'a> {
@@ -84,20 +105,21 @@ struct Victim<'a> {
     violates_budget: bool,
 }
 
-fn start_time(pod: &PodInfo) -> Timestamp {
-    pod.pod.status.as_ref().and_then(|status| status.start_time.as_ref()).map_or(Timestamp::MAX, |time| time.0)
-}
-
 /// A minimal set of lower-priority pods without which `pod` passes every filter on the node. `filters` is left as it was.
-fn select_victims<'a>(pod: &PodInfo, filters: &mut Filters<'a>, node: &'a NodeInfo, budgets: &mut Budgets<'a>) -> Option<Vec<Victim<'a>>> {
+fn select_victims<'a>(
+    pod: &PodInfo,
+    filters: &mut Filters<'a>,
+    node: &'a NodeInfo,
+    budgets: &mut Budgets<'a>,
+) -> Result<Vec<Victim<'a>>, Rejection> {
     let lower = node.pods.iter().filter(|other| other.priority < pod.priority);
     let mut victims: Vec<Victim> = lower.map(|pod| Victim { pod, violates_budget: false }).collect();
     let mut simulated = node.with_only(|other| other.priority >= pod.priority);
     victims.iter().for_each(|victim| filters.count_pod(victim.pod, node, -1));
-    let fits_without_all = filters.filter(&simulated).is_ok();
-    if fits_without_all {
+    let without_all = filters.filter(&simulated);
+    if without_all.is_ok() {
         // Pods are spared in this order: those that a budget protects, then by priority, then the oldest.
-        victims.sort_by_key(|victim| (Reverse(victim.pod.priority), start_time(victim.pod)));
+        victims.sort_by_key(|victim| (Reverse(victim.pod.priority), victim.pod.start_time()));
         budgets.mark_violations(&mut victims);
         victims.sort_by_key(|victim| !victim.violates_budget);
         victims.retain(|victim| {
@@ -112,7 +134,8 @@ fn select_victims<'a>(pod: &PodInfo, filters: &mut Filters<'a>, node: &'a NodeIn
         });
     }
     victims.iter().for_each(|victim| filters.count_pod(victim.pod, node, 1));
-    (fits_without_all && !victims.is_empty()).then_some(victims)
+    without_all.map_err(|(_, rejection)| rejection)?;
+    if victims.is_empty() { Err(Rejection::unresolvable(NO_VICTIMS)) } else { Ok(victims) }
 }
 
 /// PodDisruptionBudgets with their selectors, which are parsed when a namespace is first needed.
@@ -141,33 +164,6 @@ impl<'a> Budgets<'a> {
                 *used += 1;
                 victim.violates_budget |= *used > status.and_then(|status| status.disruptions_allowed).unwrap_or(0);
             }
-        }
-    }
-}
-
-/// Lower is better. The fields are compared in this order.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Cost {
-    violations: usize,
-    highest_priority: i32,
-    priority_sum: i64,
-    victims: usize,
-    /// The earliest start among the victims of the highest priority. Later is better.
-    earliest_start: Reverse<Timestamp>,
-}
-
-impl Cost {
-    fn of(victims: &[Victim]) -> Self {
-        let pods = || victims.iter().map(|victim| victim.pod);
-        let highest_priority = pods().map(|pod| pod.priority).max().unwrap_or(i32::MIN);
-        let starts = pods().filter(|pod| pod.priority == highest_priority).map(|pod| start_time(pod));
-        Self {
-            violations: victims.iter().filter(|victim| victim.violates_budget).count(),
-            highest_priority,
-            // The offset keeps pods of negative priority from making more victims look cheaper.
-            priority_sum: pods().map(|pod| i64::from(pod.priority) - i64::from(i32::MIN)).sum(),
-            victims: victims.len(),
-            earliest_start: Reverse(starts.min().unwrap_or(Timestamp::MAX)),
         }
     }
 }

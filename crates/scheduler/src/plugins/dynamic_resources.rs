@@ -14,6 +14,7 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::Deserialize;
 use tricorn_client::resource_claims::{self, ClaimRef};
 
 use self::allocator::{Budget, Failure};
@@ -21,27 +22,40 @@ use self::pod_claims::PodClaims;
 use self::release::ClaimRelease;
 use self::reservation::ClaimReservation;
 use crate::cache::{Cache, NodeInfo, PodInfo};
+use crate::framework::args::{Args, decode, duration, ensure};
 use crate::framework::{
-    ClusterEvent, Filter, FitError, Plugin, PostFilterResult, PreFilterResult, QueueingHint, Rejection, Reservation, Scorer, normalize,
+    ClusterEvent, Filter, FitError, Plugin, PostFilterResult, PreFilterResult, Profile, QueueingHint, Rejection, Reservation, Scorer,
+    normalize,
 };
 
 const NAME: &str = "DynamicResources";
-const WEIGHT: i64 = 2;
 
+#[derive(Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct DynamicResources {
     /// Sets the [`Budget`] of a search.
-    pub(super) filter_timeout: Duration,
+    #[serde(deserialize_with = "duration")]
+    filter_timeout: Duration,
     /// How long a pod waits for the binding conditions of its devices.
-    pub(super) binding_timeout: Duration,
+    #[serde(deserialize_with = "duration")]
+    binding_timeout: Duration,
 }
 
-impl DynamicResources {
-    pub(super) const DEFAULT: Self = Self { filter_timeout: Duration::from_secs(10), binding_timeout: Duration::from_mins(10) };
+impl Default for DynamicResources {
+    fn default() -> Self {
+        Self { filter_timeout: Duration::from_secs(10), binding_timeout: Duration::from_mins(10) }
+    }
 }
 
 impl Plugin for DynamicResources {
     fn name(&self) -> &'static str {
         NAME
+    }
+
+    fn configure(&self, args: Args) -> Result<Arc<dyn Plugin>, String> {
+        let plugin: Self = decode(args)?;
+        ensure(plugin.binding_timeout >= Duration::from_secs(1), "bindingTimeout", "must be at least 1s")?;
+        Ok(Arc::new(plugin))
     }
 
     fn requeues_on(&self, event: &ClusterEvent) -> bool {
@@ -65,7 +79,7 @@ impl Plugin for DynamicResources {
         Ok(Some(Box::new(DeviceFilter { claims, budget: Budget::new(self.filter_timeout), error: OnceCell::new() })))
     }
 
-    fn post_filter(&self, pod: &PodInfo, cache: &Cache, error: &FitError) -> Option<PostFilterResult> {
+    fn post_filter(&self, _: &Profile, pod: &PodInfo, cache: &Cache, error: &FitError) -> Option<PostFilterResult> {
         let release = ClaimRelease::find(pod, cache, error.plugins.contains(NAME))?;
         Some(PostFilterResult::Release { reason: release.describe(), release: Arc::new(release) })
     }
@@ -73,7 +87,7 @@ impl Plugin for DynamicResources {
     fn pre_score<'a>(&self, pod: &'a PodInfo, cache: &'a Cache, _: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
         let claims = PodClaims::of(pod, &cache.devices).ok()?.filter(PodClaims::has_alternatives)?;
         let budget = Budget::new(self.filter_timeout);
-        Some(Scorer::new(WEIGHT, move |node| claims.score(node, &budget)).normalized_by(normalize))
+        Some(Scorer::new(move |node| claims.score(node, &budget)).normalized_by(normalize))
     }
 
     fn reserve(&self, pod: &PodInfo, node: &str, cache: &mut Cache) -> Option<Arc<dyn Reservation>> {

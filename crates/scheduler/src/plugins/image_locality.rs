@@ -3,10 +3,9 @@
 use crate::cache::{Cache, NodeInfo, PodInfo};
 use crate::framework::{MAX_SCORE, Plugin, Scorer};
 
-const WEIGHT: i64 = 1;
 /// A node with less than this of the pod's images scores 0.
 const MIN_BYTES: i64 = 23 * 1024 * 1024;
-/// A node with this much for each container has the highest score.
+/// A node with this much for each container and image volume has the highest score.
 const MAX_BYTES_PER_CONTAINER: i64 = 1000 * 1024 * 1024;
 
 pub(super) struct ImageLocality;
@@ -19,14 +18,15 @@ impl Plugin for ImageLocality {
     fn pre_score<'a>(&self, pod: &'a PodInfo, cache: &'a Cache, _: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
         let spec = pod.pod.spec.as_ref()?;
         let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
-        let names = containers.filter_map(|container| container.image.as_deref()).map(with_tag);
+        let volumes = pod.volumes().iter().filter_map(|volume| volume.image.as_ref()?.reference.as_deref());
+        let names = containers.filter_map(|container| container.image.as_deref()).chain(volumes).map(with_tag);
         let images: Vec<(i64, String)> = names.map(|name| (cache.nodes_with_image(&name), name)).collect();
         if images.iter().all(|(nodes, _)| *nodes == 0) {
             return None;
         }
         let all_nodes = i64::try_from(cache.node_count()).ok()?;
         let max_bytes = MAX_BYTES_PER_CONTAINER * i64::try_from(images.len()).ok()?;
-        Some(Scorer::new(WEIGHT, move |info| {
+        Some(Scorer::new(move |info| {
             // An image that few nodes have counts less, so that those nodes do not attract every pod.
             let sizes = images.iter().filter_map(|(nodes, name)| Some(info.images.get(name)?.saturating_mul(*nodes) / all_nodes));
             let bytes = sizes.fold(0, i64::saturating_add);

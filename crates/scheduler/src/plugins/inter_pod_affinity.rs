@@ -1,19 +1,38 @@
 //! Applies pod affinity and anti-affinity: the terms of the incoming pod, and those of existing pods that select it.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
-use crate::cache::{AffinityTerm, Cache, Counts, NamespaceLabels, NodeInfo, PodInfo};
+use serde::Deserialize;
+
+use crate::cache::{AffinityTerm, Cache, Counts, NodeInfo, PodInfo};
+use crate::framework::args::{Args, decode, ensure};
 use crate::framework::{ClusterEvent, Filter, MAX_SCORE, Plugin, PreFilterResult, Rejection, Scorer};
 
-const WEIGHT: i64 = 2;
-/// The weight that an existing pod's required affinity has in the score of a pod that it selects.
-const HARD_AFFINITY_WEIGHT: i64 = 1;
+#[derive(Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub(super) struct InterPodAffinity {
+    /// The weight that an existing pod's required affinity has in the score of a pod that it selects.
+    hard_pod_affinity_weight: i64,
+    /// A pod without preferred terms of its own is not scored.
+    ignore_preferred_terms_of_existing_pods: bool,
+}
 
-pub(super) struct InterPodAffinity;
+impl Default for InterPodAffinity {
+    fn default() -> Self {
+        Self { hard_pod_affinity_weight: 1, ignore_preferred_terms_of_existing_pods: false }
+    }
+}
 
 impl Plugin for InterPodAffinity {
     fn name(&self) -> &'static str {
         "InterPodAffinity"
+    }
+
+    fn configure(&self, args: Args) -> Result<Arc<dyn Plugin>, String> {
+        let plugin: Self = decode(args)?;
+        ensure((0..=100).contains(&plugin.hard_pod_affinity_weight), "hardPodAffinityWeight", "must be from 0 to 100")?;
+        Ok(Arc::new(plugin))
     }
 
     fn requeues_on(&self, event: &ClusterEvent) -> bool {
@@ -26,10 +45,9 @@ impl Plugin for InterPodAffinity {
         if !has_required_terms && !cache.has_pods_with_affinity() {
             return Ok(None);
         }
-        let namespaces = &cache.namespaces;
-        let matches_itself = pod.affinity.iter().all(|term| term.matches(&pod.pod, namespaces));
+        let matches_itself = pod.affinity.iter().all(|term| term.matches(&pod.pod, &cache.namespaces));
         let (affinity, anti_affinity, existing_anti_affinity) = Default::default();
-        let mut matches = AffinityCounts { pod, namespaces, affinity, anti_affinity, existing_anti_affinity, matches_itself };
+        let mut matches = AffinityCounts { pod, cache, affinity, anti_affinity, existing_anti_affinity, matches_itself };
         for node in cache.nodes() {
             for other in if has_required_terms { &node.pods } else { &node.pods_with_affinity } {
                 matches.count_pod(other, node, 1);
@@ -39,7 +57,7 @@ impl Plugin for InterPodAffinity {
     }
 
     fn pre_score<'a>(&self, pod: &'a PodInfo, cache: &'a Cache, _: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
-        if pod.preferred.is_empty() && !cache.has_pods_with_affinity() {
+        if pod.preferred.is_empty() && (self.ignore_preferred_terms_of_existing_pods || !cache.has_pods_with_affinity()) {
             return None;
         }
         // By topology key, then by value.
@@ -57,11 +75,11 @@ impl Plugin for InterPodAffinity {
             }
             for other in &node.pods_with_affinity {
                 other.preferred.iter().for_each(|(weight, term)| add(term, pod, *weight));
-                other.affinity.iter().for_each(|term| add(term, pod, HARD_AFFINITY_WEIGHT));
+                other.affinity.iter().for_each(|term| add(term, pod, self.hard_pod_affinity_weight));
             }
         }
         let score = move |node: &NodeInfo| weights.iter().filter_map(|(key, values)| values.get(node.labels().get(*key)?.as_str())).sum();
-        Some(Scorer::new(WEIGHT, score).normalized_by(normalize))
+        Some(Scorer::new(score).normalized_by(normalize))
     }
 }
 
@@ -82,7 +100,7 @@ fn domain<'a>(node: &'a NodeInfo, term: &AffinityTerm) -> Option<Domain<'a>> {
 /// The Filter state: per topology domain, the number of existing pods that affect the incoming pod.
 struct AffinityCounts<'a> {
     pod: &'a PodInfo,
-    namespaces: &'a NamespaceLabels,
+    cache: &'a Cache,
     /// Pods that match all of its required affinity terms.
     affinity: Counts<Domain<'a>>,
     /// Pods that match one of its required anti-affinity terms.
@@ -99,11 +117,15 @@ fn count_terms<'a, 't>(counts: &mut Counts<Domain<'a>>, node: &'a NodeInfo, term
 
 impl<'a> Filter<'a> for AffinityCounts<'a> {
     fn count_pod(&mut self, other: &PodInfo, node: &'a NodeInfo, delta: i64) {
-        let (pod, namespaces) = (self.pod, self.namespaces);
+        let (pod, namespaces) = (self.pod, &self.cache.namespaces);
         let selecting_pod = other.anti_affinity.iter().filter(|term| term.matches(&pod.pod, namespaces));
         count_terms(&mut self.existing_anti_affinity, node, selecting_pod, delta);
         count_terms(&mut self.anti_affinity, node, pod.anti_affinity.iter().filter(|term| term.matches(&other.pod, namespaces)), delta);
-        if pod.affinity.iter().all(|term| term.matches(&other.pod, namespaces)) {
+        // A pod that is only nominated may never arrive, so it satisfies no affinity.
+        if !pod.affinity.is_empty()
+            && pod.affinity.iter().all(|term| term.matches(&other.pod, namespaces))
+            && self.cache.pod(&other.key).is_some()
+        {
             count_terms(&mut self.affinity, node, pod.affinity.iter(), delta);
         }
     }

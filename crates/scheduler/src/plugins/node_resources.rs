@@ -1,85 +1,112 @@
 //! The plugins that compare a pod's requests with what is left on a node.
 
+mod scoring;
+
+use std::sync::Arc;
+
+use serde::Deserialize;
+use tricorn_client::pod_resources::is_extended;
+
+use self::scoring::{ScoringStrategy, Weights};
 use crate::cache::{Cache, NodeInfo, PodInfo, Resources};
-use crate::framework::{ClusterEvent, MAX_SCORE, Plugin, PreFilterResult, Rejection, Scorer, filter_with};
+use crate::framework::args::{Args, check_name, decode, ensure};
+use crate::framework::{ClusterEvent, Plugin, PreFilterResult, Rejection, Scorer, filter_with};
 
-const WEIGHT: i64 = 1;
-
-/// Rejects nodes without capacity for the pod, and prefers those with more left (upstream's `LeastAllocated`).
-pub(super) struct NodeResourcesFit;
+/// Rejects nodes without capacity for the pod, and by default prefers those with more left.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub(super) struct NodeResourcesFit {
+    /// Extended resources that Filter does not check, by name and by the part of the name before the slash.
+    ignored_resources: Vec<String>,
+    ignored_resource_groups: Vec<String>,
+    scoring_strategy: ScoringStrategy,
+}
 
 impl Plugin for NodeResourcesFit {
     fn name(&self) -> &'static str {
         "NodeResourcesFit"
     }
 
+    fn configure(&self, args: Args) -> Result<Arc<dyn Plugin>, String> {
+        let plugin: Self = decode(args)?;
+        for (at, name) in plugin.ignored_resources.iter().enumerate() {
+            let path = format!("ignoredResources[{at}]");
+            check_name(name, &path)?;
+            ensure(is_extended(name), &path, "only an extended resource, such as example.com/gpu, can be ignored")?;
+        }
+        for (at, group) in plugin.ignored_resource_groups.iter().enumerate() {
+            let path = format!("ignoredResourceGroups[{at}]");
+            check_name(group, &path)?;
+            ensure(!group.contains('/'), &path, "must be the part of a resource's name before the slash")?;
+        }
+        plugin.scoring_strategy.check().map_err(|error| format!("scoringStrategy.{error}"))?;
+        Ok(Arc::new(plugin))
+    }
+
     fn requeues_on(&self, event: &ClusterEvent) -> bool {
         matches!(event, ClusterEvent::NodeAllocatable | ClusterEvent::PodRemoved | ClusterEvent::PodResized | ClusterEvent::DeviceClass)
     }
 
-    fn pre_filter<'a>(&self, pod: &'a PodInfo, cache: &'a Cache) -> PreFilterResult<'a> {
-        filter_with(|info| fits(pod, info, cache))
+    fn pre_filter<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache) -> PreFilterResult<'a> {
+        filter_with(|info| self.fits(pod, info, cache))
     }
 
-    fn pre_score<'a>(&self, pod: &'a PodInfo, _: &'a Cache, _: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
-        Some(Scorer::new(WEIGHT, |info| least_allocated(pod, info)))
+    fn pre_score<'a>(&'a self, pod: &'a PodInfo, _: &'a Cache, _: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
+        Some(Scorer::new(|info| self.scoring_strategy.score(pod, info)))
     }
 }
 
-/// Prefers nodes whose CPU and memory would be used in equal shares.
-pub(super) struct NodeResourcesBalancedAllocation;
+impl NodeResourcesFit {
+    fn fits(&self, pod: &PodInfo, info: &NodeInfo, cache: &Cache) -> Result<(), Rejection> {
+        let mut rejection = Rejection { reasons: Vec::new(), resolvable: true };
+        if i64::try_from(info.pods.len()).unwrap_or(i64::MAX) >= info.allowed_pods {
+            rejection.reasons.push("Too many pods".into());
+        }
+        let mut compare = |name: &str, request: i64, allocatable: i64, requested: i64| {
+            if request > 0 && request > allocatable - requested {
+                rejection.reasons.push(format!("Insufficient {name}").into());
+                rejection.resolvable &= request <= allocatable;
+            }
+        };
+        let (requests, allocatable, requested) = (&pod.requests, &info.allocatable, &info.requested);
+        compare("cpu", requests.milli_cpu, allocatable.milli_cpu, requested.milli_cpu);
+        compare("memory", requests.memory, allocatable.memory, requested.memory);
+        compare("ephemeral-storage", requests.ephemeral, allocatable.ephemeral, requested.ephemeral);
+        for (name, request) in requests.others.iter().filter(|(name, _)| !self.ignores(name)) {
+            let amount = |resources: &Resources| resources.others.get(name).copied().unwrap_or(0);
+            // DynamicResources provides a resource from a DeviceClass on nodes that have none of it.
+            if amount(allocatable) > 0 || cache.devices.class_for_resource(name).is_none() {
+                compare(name, *request, amount(allocatable), amount(requested));
+            }
+        }
+        rejection.reasons.is_empty().ok_or(rejection)
+    }
+
+    fn ignores(&self, name: &str) -> bool {
+        let is_in = |group: &String| name.split_once('/').is_some_and(|(own, _)| own == group) && is_extended(name);
+        self.ignored_resources.iter().any(|ignored| ignored == name) || self.ignored_resource_groups.iter().any(is_in)
+    }
+}
+
+/// Prefers nodes on which the pod evens out the shares of CPU and memory that are in use.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct NodeResourcesBalancedAllocation {
+    resources: Weights,
+}
 
 impl Plugin for NodeResourcesBalancedAllocation {
     fn name(&self) -> &'static str {
         "NodeResourcesBalancedAllocation"
     }
 
-    fn pre_score<'a>(&self, pod: &'a PodInfo, _: &'a Cache, _: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
-        Some(Scorer::new(WEIGHT, |info| balance(pod, info)))
+    fn configure(&self, args: Args) -> Result<Arc<dyn Plugin>, String> {
+        let plugin: Self = decode(args)?;
+        plugin.resources.check(1)?;
+        Ok(Arc::new(plugin))
     }
-}
 
-fn fits(pod: &PodInfo, info: &NodeInfo, cache: &Cache) -> Result<(), Rejection> {
-    let mut rejection = Rejection { reasons: Vec::new(), resolvable: true };
-    if i64::try_from(info.pods.len()).unwrap_or(i64::MAX) >= info.allowed_pods {
-        rejection.reasons.push("Too many pods".into());
+    fn pre_score<'a>(&'a self, pod: &'a PodInfo, _: &'a Cache, _: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
+        Some(Scorer::new(|info| self.resources.balance_score(pod, info)))
     }
-    let mut compare = |name: &str, request: i64, allocatable: i64, requested: i64| {
-        if request > 0 && request > allocatable - requested {
-            rejection.reasons.push(format!("Insufficient {name}").into());
-            rejection.resolvable &= request <= allocatable;
-        }
-    };
-    let (requests, allocatable, requested) = (&pod.requests, &info.allocatable, &info.requested);
-    compare("cpu", requests.milli_cpu, allocatable.milli_cpu, requested.milli_cpu);
-    compare("memory", requests.memory, allocatable.memory, requested.memory);
-    compare("ephemeral-storage", requests.ephemeral, allocatable.ephemeral, requested.ephemeral);
-    for (name, request) in &requests.others {
-        let amount = |resources: &Resources| resources.others.get(name).copied().unwrap_or(0);
-        // DynamicResources provides a resource from a DeviceClass on nodes that have none of it.
-        if amount(allocatable) > 0 || cache.devices.class_for_resource(name).is_none() {
-            compare(name, *request, amount(allocatable), amount(requested));
-        }
-    }
-    rejection.reasons.is_empty().ok_or(rejection)
-}
-
-/// The average percentage of CPU and memory that would be left with the pod on the node.
-fn least_allocated(pod: &PodInfo, info: &NodeInfo) -> i64 {
-    let left = |capacity: i64, used: i64| {
-        if capacity == 0 || used > capacity { 0 } else { (capacity - used).saturating_mul(MAX_SCORE) / capacity }
-    };
-    let (used, added) = (&info.non_zero_requested, &pod.non_zero_requests);
-    let cpu = left(info.allocatable.milli_cpu, used.milli_cpu.saturating_add(added.milli_cpu));
-    let memory = left(info.allocatable.memory / 1024, used.memory.saturating_add(added.memory) / 1024);
-    (cpu + memory) / 2
-}
-
-/// 100 minus the standard deviation, in percent, of the shares of CPU and memory that would be used.
-fn balance(pod: &PodInfo, info: &NodeInfo) -> i64 {
-    let share = |capacity: i64, used: i64| if capacity == 0 { 1.0 } else { (used as f64 / capacity as f64).min(1.0) };
-    let cpu = share(info.allocatable.milli_cpu, info.requested.milli_cpu.saturating_add(pod.requests.milli_cpu));
-    let memory = share(info.allocatable.memory, info.requested.memory.saturating_add(pod.requests.memory));
-    let deviation: f64 = (cpu - memory).abs() / 2.0;
-    ((1.0 - deviation) * MAX_SCORE as f64) as i64
 }

@@ -1,7 +1,7 @@
 //! Rejects cordoned nodes, unless the pod tolerates the taint that stands for `spec.unschedulable`.
 
 use k8s_openapi::api::core::v1::Taint;
-use tricorn_client::scheduling::tolerates;
+use tricorn_client::scheduling::find_toleration;
 
 use crate::cache::{Cache, PodInfo};
 use crate::framework::{ClusterEvent, Plugin, PreFilterResult, Rejection, filter_with};
@@ -19,7 +19,7 @@ impl Plugin for NodeUnschedulable {
 
     fn pre_filter<'a>(&self, pod: &'a PodInfo, _: &'a Cache) -> PreFilterResult<'a> {
         let taint = Taint { key: "node.kubernetes.io/unschedulable".to_owned(), effect: "NoSchedule".to_owned(), ..Taint::default() };
-        if pod.tolerations().iter().any(|toleration| tolerates(toleration, &taint)) {
+        if find_toleration(&pod.pod, &taint).is_some() {
             return Ok(None);
         }
         filter_with(|info| match info.node.spec.as_ref().and_then(|spec| spec.unschedulable) {

@@ -1,27 +1,44 @@
-//! Applies topology spread constraints: `DoNotSchedule` as a filter, `ScheduleAnyway` and the default constraints as a score.
+//! Applies topology spread constraints: `DoNotSchedule` as a filter, and `ScheduleAnyway` as a score.
+
+mod defaults;
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
-use kube::ResourceExt;
-use kube::core::{Expression, Selector, SelectorExt};
-use tricorn_client::Key;
-use tricorn_client::scheduling::{find_untolerated_taint, matches_node_affinity, matching_service_selector};
+use kube::core::SelectorExt;
+use tricorn_client::scheduling::{find_untolerated_taint, matches_node_affinity};
 
-use crate::cache::{Cache, NodeInfo, PodInfo, SpreadConstraint, parse_selector};
+use self::defaults::Defaults;
+use crate::cache::{Cache, NodeInfo, PodInfo, SpreadConstraint};
+use crate::framework::args::{Args, decode};
 use crate::framework::{ClusterEvent, Filter, MAX_SCORE, Plugin, PreFilterResult, Rejection, Scorer};
 
-const WEIGHT: i64 = 2;
 const HOSTNAME: &str = "kubernetes.io/hostname";
-/// Topology keys and maximum skews for pods that belong to a Service or a controller and have no constraints of their own.
-const DEFAULT_CONSTRAINTS: [(&str, i64); 2] = [(HOSTNAME, 3), ("topology.kubernetes.io/zone", 5)];
 /// The raw score of a node that lacks a topology key. Other raw scores are not negative.
 const IGNORED: i64 = -1;
 
-pub(super) struct PodTopologySpread;
+#[derive(Default)]
+pub(super) struct PodTopologySpread(Defaults);
+
+impl PodTopologySpread {
+    /// The pod's hard or soft constraints. If it has neither, they are the profile's.
+    fn constraints(&self, pod: &PodInfo, cache: &Cache, hard: bool) -> Vec<SpreadConstraint> {
+        if pod.spread.is_empty() {
+            return self.0.constraints(pod, cache, hard);
+        }
+        pod.spread.iter().filter(|constraint| constraint.hard == hard).cloned().collect()
+    }
+}
 
 impl Plugin for PodTopologySpread {
     fn name(&self) -> &'static str {
         "PodTopologySpread"
+    }
+
+    fn configure(&self, args: Args) -> Result<Arc<dyn Plugin>, String> {
+        let defaults: Defaults = decode(args)?;
+        defaults.check()?;
+        Ok(Arc::new(Self(defaults)))
     }
 
     fn requeues_on(&self, event: &ClusterEvent) -> bool {
@@ -30,7 +47,7 @@ impl Plugin for PodTopologySpread {
     }
 
     fn pre_filter<'a>(&self, pod: &'a PodInfo, cache: &'a Cache) -> PreFilterResult<'a> {
-        let hard = pod.spread.iter().filter(|constraint| constraint.hard);
+        let hard = self.constraints(pod, cache, true).into_iter();
         let mut spread_counts = SpreadCounts { pod, all: hard.map(|constraint| DomainCounts::new(constraint, pod)).collect() };
         if spread_counts.all.is_empty() {
             return Ok(None);
@@ -40,9 +57,9 @@ impl Plugin for PodTopologySpread {
     }
 
     fn pre_score<'a>(&self, pod: &'a PodInfo, cache: &'a Cache, feasible: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
-        let is_default = pod.spread.is_empty();
-        let constraints =
-            if is_default { default_constraints(pod, cache) } else { pod.spread.iter().filter(|c| !c.hard).cloned().collect() };
+        // The built-in constraints must work in a cluster whose nodes have no zone.
+        let is_default = pod.spread.is_empty() && self.0.is_built_in();
+        let constraints = self.constraints(pod, cache, false);
         if constraints.is_empty() {
             return None;
         }
@@ -62,7 +79,7 @@ impl Plugin for PodTopologySpread {
             });
             terms.sum::<f64>().round() as i64
         };
-        Some(Scorer::new(WEIGHT, score).normalized_by(normalize))
+        Some(Scorer::new(score).normalized_by(normalize))
     }
 }
 
@@ -88,7 +105,7 @@ fn matching_pods(constraint: &SpreadConstraint, pod: &PodInfo, node: &NodeInfo) 
 
 /// The number of matching pods in each domain of one hard constraint.
 struct DomainCounts<'a> {
-    constraint: &'a SpreadConstraint,
+    constraint: SpreadConstraint,
     counts: HashMap<&'a str, i64>,
     /// The same counts, ordered so that the emptiest domain comes first.
     by_count: BTreeSet<(i64, &'a str)>,
@@ -97,8 +114,8 @@ struct DomainCounts<'a> {
 }
 
 impl<'a> DomainCounts<'a> {
-    fn new(constraint: &'a SpreadConstraint, pod: &PodInfo) -> Self {
-        Self { constraint, counts: HashMap::new(), by_count: BTreeSet::new(), incoming: i64::from(selects(constraint, pod, pod)) }
+    fn new(constraint: SpreadConstraint, pod: &PodInfo) -> Self {
+        Self { incoming: i64::from(selects(&constraint, pod, pod)), constraint, counts: HashMap::new(), by_count: BTreeSet::new() }
     }
 
     fn add(&mut self, domain: &'a str, pods: i64) {
@@ -124,12 +141,12 @@ struct SpreadCounts<'a> {
 impl<'a> SpreadCounts<'a> {
     /// Adds pods to the node's domains, if it has the topology keys of all constraints.
     fn add(&mut self, node: &'a NodeInfo, pods: impl Fn(&SpreadConstraint) -> i64) {
-        if self.all.iter().any(|skew| domain(skew.constraint, node).is_none()) {
+        if self.all.iter().any(|skew| domain(&skew.constraint, node).is_none()) {
             return;
         }
-        for skew in self.all.iter_mut().filter(|skew| includes_node(skew.constraint, self.pod, node)) {
-            if let Some(domain) = domain(skew.constraint, node) {
-                skew.add(domain, pods(skew.constraint));
+        for skew in self.all.iter_mut().filter(|skew| includes_node(&skew.constraint, self.pod, node)) {
+            if let Some(domain) = domain(&skew.constraint, node) {
+                skew.add(domain, pods(&skew.constraint));
             }
         }
     }
@@ -143,7 +160,7 @@ impl<'a> Filter<'a> for SpreadCounts<'a> {
 
     fn filter(&self, node: &NodeInfo) -> Result<(), Rejection> {
         for skew in &self.all {
-            let Some(domain) = domain(skew.constraint, node) else {
+            let Some(domain) = domain(&skew.constraint, node) else {
                 return Err(Rejection::unresolvable("node(s) didn't match pod topology spread constraints (missing required label)"));
             };
             if skew.counts.get(domain).unwrap_or(&0) + skew.incoming - skew.global_minimum() > skew.constraint.max_skew {
@@ -151,37 +168,6 @@ impl<'a> Filter<'a> for SpreadCounts<'a> {
             }
         }
         Ok(())
-    }
-}
-
-/// Constraints that spread the pods of the same Services and the same controller. There are none if the pod has neither.
-fn default_constraints(pod: &PodInfo, cache: &Cache) -> Vec<SpreadConstraint> {
-    let services = cache.services.in_namespace(&pod.key.namespace).filter_map(|service| matching_service_selector(service, &pod.pod));
-    let selectors = services.map(|labels| labels.clone().into_iter().collect::<Selector>()).chain(controller_selector(pod, cache));
-    let expressions: Vec<Expression> = selectors.flatten().collect();
-    if expressions.is_empty() {
-        return Vec::new();
-    }
-    let constraint = |(key, max_skew): (&str, i64)| SpreadConstraint {
-        topology_key: key.to_owned(),
-        max_skew,
-        min_domains: None,
-        selector: Some(expressions.iter().cloned().collect()),
-        hard: false,
-        honors_affinity: true,
-        honors_taints: false,
-    };
-    DEFAULT_CONSTRAINTS.map(constraint).into()
-}
-
-fn controller_selector(pod: &PodInfo, cache: &Cache) -> Option<Selector> {
-    let owner = pod.pod.owner_references().iter().find(|owner| owner.controller == Some(true))?;
-    let key = Key::new(&pod.key.namespace, &owner.name);
-    match owner.kind.as_str() {
-        "ReplicaSet" => parse_selector(Some(&cache.replica_sets.get(&key)?.spec.selector)),
-        "StatefulSet" => parse_selector(Some(&cache.stateful_sets.get(&key)?.spec.selector)),
-        "ReplicationController" => Some(cache.replication_controllers.get(&key)?.spec.as_ref()?.selector.clone()?.into_iter().collect()),
-        _ => None,
     }
 }
 

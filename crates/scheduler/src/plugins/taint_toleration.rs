@@ -1,11 +1,9 @@
 //! Rejects nodes with taints that the pod does not tolerate, and prefers nodes with fewer `PreferNoSchedule` taints.
 
-use tricorn_client::scheduling::{find_untolerated_taint, tolerates};
+use tricorn_client::scheduling::{find_toleration, find_untolerated_taint};
 
 use crate::cache::{Cache, NodeInfo, PodInfo};
 use crate::framework::{ClusterEvent, Plugin, PreFilterResult, Rejection, Scorer, filter_with, normalize_reversed};
-
-const WEIGHT: i64 = 3;
 
 pub(super) struct TaintToleration;
 
@@ -20,9 +18,9 @@ impl Plugin for TaintToleration {
 
     fn pre_filter<'a>(&self, pod: &'a PodInfo, _: &'a Cache) -> PreFilterResult<'a> {
         filter_with(|info| {
-            let Some(taint) = find_untolerated_taint(&info.node, &pod.pod, &["NoSchedule", "NoExecute"]) else { return Ok(()) };
-            let value = taint.value.as_deref().unwrap_or("");
-            Err(Rejection::unresolvable(format!("node(s) had untolerated taint {{{}: {value}}}", taint.key)))
+            // The message names no taint, since the pod's owner may not be allowed to read nodes.
+            let is_tolerated = find_untolerated_taint(&info.node, &pod.pod, &["NoSchedule", "NoExecute"]).is_none();
+            is_tolerated.ok_or_else(|| Rejection::unresolvable("node(s) had untolerated taint(s)"))
         })
     }
 
@@ -30,8 +28,8 @@ impl Plugin for TaintToleration {
         let untolerated_taints = |info: &NodeInfo| {
             let taints = info.node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
             let soft = taints.iter().filter(|taint| taint.effect == "PreferNoSchedule");
-            soft.map(|taint| i64::from(!pod.tolerations().iter().any(|toleration| tolerates(toleration, taint)))).sum()
+            soft.map(|taint| i64::from(find_toleration(&pod.pod, taint).is_none())).sum()
         };
-        Some(Scorer::new(WEIGHT, untolerated_taints).normalized_by(normalize_reversed))
+        Some(Scorer::new(untolerated_taints).normalized_by(normalize_reversed))
     }
 }

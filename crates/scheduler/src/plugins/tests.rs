@@ -3,10 +3,9 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use tricorn_client::Key;
 
-use super::PLUGINS;
 use crate::cache::{Cache, PodInfo};
 use crate::framework::{TieBreak, select_node};
-use crate::testing::delta;
+use crate::testing::{default_profile, delta};
 
 fn cluster(nodes: Value, pods: Value) -> Cache {
     let mut cluster = Cache::default();
@@ -44,7 +43,7 @@ fn zoned(name: &str, zone: &str) -> Value {
 }
 
 fn schedule(pod: Value, cluster: &Cache) -> Result<String, String> {
-    select_node(PLUGINS, &info(pod), cluster, TieBreak::default()).map_err(|error| error.to_string())
+    select_node(default_profile(), &info(pod), cluster, TieBreak::default(), None).map_err(|error| error.to_string())
 }
 
 fn requesting_cpu(cpu: &str) -> Value {
@@ -61,8 +60,8 @@ fn the_fit_error_lists_each_rejection_reason() {
     let cluster = cluster(json!([tainted, cordoned, full]), json!([]));
     assert_eq!(
         schedule(requesting_cpu("2"), &cluster).unwrap_err(),
-        "0/3 nodes are available: 1 Insufficient cpu, 1 Too many pods, 1 node(s) had untolerated taint \
-         {node.kubernetes.io/not-ready: }, 1 node(s) were unschedulable."
+        "0/3 nodes are available: 1 Insufficient cpu, 1 Too many pods, 1 node(s) had untolerated taint(s), \
+         1 node(s) were unschedulable."
     );
     assert_eq!(schedule(requesting_cpu("1"), &Cache::default()).unwrap_err(), "no nodes available to schedule pods");
 }
@@ -88,7 +87,7 @@ fn node_selectors_and_tolerations_filter_nodes() {
     selective["spec"]["nodeSelector"] = json!({"disk": "ssd"});
     assert_eq!(
         schedule(selective.clone(), &cluster).unwrap_err(),
-        "0/2 nodes are available: 1 node(s) didn't match Pod's node affinity/selector, 1 node(s) had untolerated taint {only: ssd}."
+        "0/2 nodes are available: 1 node(s) didn't match Pod's node affinity/selector, 1 node(s) had untolerated taint(s)."
     );
     selective["spec"]["tolerations"] = json!([{"key": "only", "operator": "Exists"}]);
     assert_eq!(schedule(selective, &cluster).unwrap(), "w1");
@@ -158,7 +157,7 @@ fn pods_of_a_service_are_spread_by_default() {
     let mut cluster = cluster(json!([node("w1"), node("w2")]), json!([web("x", Some("w1")), other("y", "w2")]));
     cluster.services.apply(&delta(json!({"metadata": {"name": "web", "namespace": "default"}, "spec": {"selector": {"app": "web"}}})));
     for random in 0..4 {
-        assert_eq!(select_node(PLUGINS, &info(web("p", None)), &cluster, TieBreak { start: 0, random }).unwrap(), "w2");
+        assert_eq!(select_node(default_profile(), &info(web("p", None)), &cluster, TieBreak { start: 0, random }, None).unwrap(), "w2");
     }
 }
 
@@ -188,7 +187,11 @@ fn preferences_decide_between_equal_nodes() {
         let mut pod = web("p", None);
         pod["spec"]["affinity"] = json!({kind: {"preferredDuringSchedulingIgnoredDuringExecution": [preferred]}});
         for random in 0..2 {
-            assert_eq!(select_node(PLUGINS, &info(pod.clone()), &zones, TieBreak { start: 0, random }).unwrap(), expected, "{kind}");
+            assert_eq!(
+                select_node(default_profile(), &info(pod.clone()), &zones, TieBreak { start: 0, random }, None).unwrap(),
+                expected,
+                "{kind}"
+            );
         }
     }
 }

@@ -5,17 +5,24 @@ mod reservation;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
+use serde::Deserialize;
 use tricorn_client::{Key, volumes};
 
 use self::capacity::Capacity;
 use self::reservation::{ClaimBinding, VolumeReservation};
+use super::shape::Shape;
 use crate::cache::{Assumption, Cache, NodeInfo, PodInfo, Storage};
-use crate::framework::{ClusterEvent, Filter, Plugin, PreFilterResult, QueueingHint, Rejection, Reservation};
+use crate::framework::args::{Args, decode};
+use crate::framework::{
+    ClusterEvent, DEFAULT_PRE_BIND_TIMEOUT, Filter, Plugin, PreFilterResult, QueueingHint, Rejection, Reservation, Scorer,
+};
 
 const UNBOUND_IMMEDIATE: &str = "pod has unbound immediate PersistentVolumeClaims";
 const NODE_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affinity";
@@ -23,11 +30,29 @@ const BIND_CONFLICT: &str = "node(s) didn't find available persistent volumes to
 const NOT_ENOUGH_SPACE: &str = "node(s) did not have enough free storage";
 const VOLUME_MISSING: &str = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
 
-pub(super) struct VolumeBinding;
+#[derive(Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub(super) struct VolumeBinding {
+    bind_timeout_seconds: Option<u32>,
+    /// Scores the share of a node's storage that the pod's claims would take.
+    shape: Shape,
+}
+
+impl Default for VolumeBinding {
+    fn default() -> Self {
+        Self { bind_timeout_seconds: None, shape: Shape::falling() }
+    }
+}
 
 impl Plugin for VolumeBinding {
     fn name(&self) -> &'static str {
         "VolumeBinding"
+    }
+
+    fn configure(&self, args: Args) -> Result<Arc<dyn Plugin>, String> {
+        let plugin: Self = decode(args)?;
+        plugin.shape.check("shape")?;
+        Ok(Arc::new(plugin))
     }
 
     fn requeues_on(&self, event: &ClusterEvent) -> bool {
@@ -50,12 +75,23 @@ impl Plugin for VolumeBinding {
         Ok(Some(Box::new(PodClaims::new(pod, &cache.storage)?)))
     }
 
+    fn pre_score<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache, _: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
+        let claims = PodClaims::new(pod, &cache.storage).ok().filter(|claims| !claims.unbound.is_empty())?;
+        Some(Scorer::new(move |node| {
+            let classes = claims.usage_on(node);
+            let (sum, count) =
+                classes.values().fold((0, 0), |(sum, count), (used, capacity)| (sum + self.shape.score(*used, *capacity), count + 1));
+            i64::checked_div(sum + count / 2, count).unwrap_or(0)
+        }))
+    }
+
     fn reserve(&self, pod: &PodInfo, node: &str, cache: &mut Cache) -> Option<Arc<dyn Reservation>> {
         let bindings = PodClaims::new(pod, &cache.storage).ok()?.bindings_on(cache.node(node)?).ok()?;
         if bindings.is_empty() {
             return None;
         }
-        Some(Arc::new(VolumeReservation::assume(bindings, node, cache)))
+        let timeout = self.bind_timeout_seconds.map_or(DEFAULT_PRE_BIND_TIMEOUT, |seconds| Duration::from_secs(seconds.into()));
+        Some(Arc::new(VolumeReservation::assume(bindings, node, timeout, cache)))
     }
 }
 
@@ -132,6 +168,25 @@ impl<'a> PodClaims<'a> {
             bindings.push(ClaimBinding::new(unbound.claim.clone(), volume.cloned()));
         }
         Ok(bindings)
+    }
+
+    /// By StorageClass, the bytes that the claims request and the bytes that they would be taken from. As upstream, volumes that are yet to
+    /// be provisioned count only if the pod gets no existing one.
+    fn usage_on(&self, node: &NodeInfo) -> BTreeMap<&str, (i64, i64)> {
+        let bindings = self.bindings_on(node).unwrap_or_default();
+        let has_existing = bindings.iter().any(|binding| binding.volume.is_some());
+        let mut classes = BTreeMap::new();
+        for (unbound, binding) in self.unbound.iter().zip(&bindings) {
+            let class = volumes::claim_class(unbound.claim);
+            let (used, capacity): (i64, i64) = classes.get(class).copied().unwrap_or_default();
+            let capacity = match (&binding.volume, unbound.capacity.reported_on(node)) {
+                (Some(volume), _) => capacity.saturating_add(volumes::capacity(volume).value()),
+                (None, Some(reported)) if !has_existing => reported,
+                (None, _) => continue,
+            };
+            classes.insert(class, (used.saturating_add(volumes::requested_size(unbound.claim).value()), capacity));
+        }
+        classes
     }
 }
 

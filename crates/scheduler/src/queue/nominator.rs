@@ -1,4 +1,4 @@
-//! The pods that have preempted others, and the nodes on which capacity is kept for them.
+//! The pods that have preempted others or were given a `nominatedNodeName`, and the nodes on which capacity is kept for them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,6 +19,11 @@ impl Nominator {
     /// Returns whether the pod had a nomination. That of another pod with the same name stays.
     pub(crate) fn remove(&mut self, pod: &PodInfo) -> bool {
         self.0.get(&pod.key).is_some_and(|(_, nominated)| nominated.is_same_pod(pod)) && self.0.remove(&pod.key).is_some()
+    }
+
+    /// Ends the nominations of pods of lower priority on a node, and returns those pods.
+    pub(crate) fn remove_below(&mut self, priority: i32, node: &str) -> Vec<Arc<PodInfo>> {
+        self.0.extract_if(|_, (nominated, pod)| nominated == node && pod.priority < priority).map(|(_, (_, pod))| pod).collect()
     }
 
     /// The nominations that `pod` must respect: those of other pods with at least its priority.

@@ -3,6 +3,9 @@ use serde_json::json;
 use super::*;
 use crate::testing::{self, info, with};
 
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
+
 fn pod(name: &str, priority: i32) -> Arc<PodInfo> {
     info(testing::pod(name, priority, "1"))
 }
@@ -15,7 +18,7 @@ fn state(queue: &Queue) -> Option<State> {
 fn rejected_by(plugin: &'static str) -> (Queue, Arc<PodInfo>, Instant) {
     let (mut queue, now) = (Queue::default(), Instant::now());
     queue.upsert(pod("a", 0));
-    let pod = queue.pop(now).unwrap();
+    let pod = queue.pop(true, now).unwrap();
     queue.reject(&pod.key, &[plugin].into());
     (queue, pod, now)
 }
@@ -26,7 +29,7 @@ fn pods_are_ordered_by_priority_then_age() {
     for (name, priority) in [("old", 0), ("young", 0), ("important", 10)] {
         queue.upsert(pod(name, priority));
     }
-    let order: Vec<String> = std::iter::from_fn(|| queue.pop(now).map(|pod| pod.key.name.clone())).collect();
+    let order: Vec<String> = std::iter::from_fn(|| queue.pop(true, now).map(|pod| pod.key.name.clone())).collect();
     assert_eq!(order, ["important", "old", "young"]);
 }
 
@@ -35,9 +38,9 @@ fn a_gated_pod_is_not_scheduled() {
     let (mut queue, now) = (Queue::default(), Instant::now());
     queue.upsert(info(with(testing::pod("a", 0, "1"), "/spec/schedulingGates", json!([{"name": "example.com/wait"}]))));
     queue.on_event(&ClusterEvent::NodeAdded, now);
-    assert!(queue.pop(now).is_none());
+    assert!(queue.pop(true, now).is_none());
     queue.upsert(pod("a", 0));
-    assert!(queue.pop(now).is_some());
+    assert!(queue.pop(true, now).is_some());
 }
 
 #[test]
@@ -47,8 +50,8 @@ fn only_events_of_the_rejecting_plugin_requeue_a_pod() {
     queue.on_event(&ClusterEvent::NodeLabels, now);
     assert_eq!(state(&queue), Some(State::Unschedulable { since: now }));
     queue.on_event(&ClusterEvent::PodRemoved, now);
-    assert!(queue.pop(now).is_none());
-    assert!(queue.pop(now + INITIAL_BACKOFF).is_some());
+    assert!(queue.pop(true, now).is_none());
+    assert!(queue.pop(true, now + INITIAL_BACKOFF).is_some());
     queue.done(&pod, QueueingHint::Skip, now);
     queue.on_event(&ClusterEvent::NodeAdded, now + MAX_BACKOFF);
     assert_eq!(state(&queue), Some(State::Active), "the back-off is over by then");
@@ -58,7 +61,7 @@ fn only_events_of_the_rejecting_plugin_requeue_a_pod() {
 fn an_event_during_an_attempt_is_not_missed() {
     let (mut queue, pod, now) = rejected_by("NodeResourcesFit");
     queue.on_event(&ClusterEvent::PodRemoved, now);
-    assert!(queue.pop(now + MAX_BACKOFF).is_none(), "its report is still being written");
+    assert!(queue.pop(true, now + MAX_BACKOFF).is_none(), "its report is still being written");
     queue.done(&pod, QueueingHint::Skip, now);
     assert_eq!(state(&queue), Some(State::Backoff { until: now + INITIAL_BACKOFF }));
 }
@@ -70,13 +73,39 @@ fn a_pod_skips_its_back_off_a_limited_number_of_times() {
     loop {
         queue.done(&pod, QueueingHint::Skip, now);
         queue.on_event(&ClusterEvent::VolumeAvailable, now);
-        let Some(pod) = queue.pop(now) else { break };
+        let Some(pod) = queue.pop(true, now) else { break };
         queue.reject(&pod.key, &["VolumeBinding"].into());
         skipped += 1;
         assert!(skipped <= MAX_SKIPPED_BACKOFFS);
     }
     assert_eq!(skipped, MAX_SKIPPED_BACKOFFS);
     assert_eq!(queue.next_timer(), Some(now + INITIAL_BACKOFF), "skipped attempts do not lengthen the back-off");
+}
+
+#[test]
+fn an_idle_scheduler_cuts_a_back_off_short_unless_it_follows_an_error() {
+    let (mut queue, pod, now) = rejected_by("NodePorts");
+    queue.done(&pod, QueueingHint::Skip, now);
+    assert!(!queue.end_one_backoff(), "nothing has changed");
+    for _ in 0..MAX_SKIPPED_BACKOFFS {
+        queue.on_event(&ClusterEvent::NodeAdded, now);
+        assert!(queue.end_one_backoff() && queue.pop(true, now).is_some());
+        queue.done(&pod, QueueingHint::Skip, now);
+    }
+    queue.on_event(&ClusterEvent::NodeAdded, now);
+    assert!(!queue.end_one_backoff());
+
+    let (mut queue, pod, now) = rejected_by("NodePorts");
+    queue.done(&pod, QueueingHint::AfterBackoff, now);
+    assert!(!queue.end_one_backoff());
+}
+
+#[test]
+fn a_pod_that_keeps_failing_does_not_stay_ahead_of_later_pods() {
+    let (mut queue, failing, now) = rejected_by("NodePorts");
+    queue.upsert(pod("later", 0));
+    queue.done(&failing, QueueingHint::AfterBackoff, now);
+    assert_eq!(queue.pop(true, now + MAX_BACKOFF).unwrap().key.name, "later");
 }
 
 #[test]
@@ -92,8 +121,8 @@ fn a_deleted_pod_leaves_nothing_behind() {
 fn unschedulable_pods_are_tried_again_after_a_while() {
     let (mut queue, pod, now) = rejected_by("NodePorts");
     queue.done(&pod, QueueingHint::Skip, now);
-    assert!(queue.pop(now + MAX_UNSCHEDULABLE_DURATION - Duration::from_secs(1)).is_none());
-    assert!(queue.pop(now + MAX_UNSCHEDULABLE_DURATION).is_some());
+    assert!(queue.pop(true, now + MAX_UNSCHEDULABLE_DURATION - Duration::from_secs(1)).is_none());
+    assert!(queue.pop(true, now + MAX_UNSCHEDULABLE_DURATION).is_some());
 }
 
 #[test]
@@ -107,7 +136,7 @@ fn pending_pods_and_attempts_are_counted_through_every_state() {
     queue.on_event(&ClusterEvent::NodeAdded, first);
     assert_eq!(queue.pending(), Pending { backoff: 1, ..gated });
     let second = first + INITIAL_BACKOFF;
-    queue.pop(second).unwrap();
+    queue.pop(true, second).unwrap();
     assert_eq!(queue.last_attempt(&a.key), Some(Attempt { number: 2, started: second, first_started: first }));
     queue.upsert(pod("b", 0));
     assert_eq!(queue.pending(), Pending { active: 1, ..Pending::default() });

@@ -7,6 +7,14 @@ fn victim() -> Value {
     on("w1", pod("victim", 0, "4"))
 }
 
+fn terminating(pod: Value) -> Value {
+    with(pod, "/metadata/deletionTimestamp", json!("2026-01-01T00:00:00Z"))
+}
+
+fn nominated(node: &str, pod: Value) -> Value {
+    with(pod, "/status/nominatedNodeName", json!(node))
+}
+
 /// Both nodes are full, and `first` has just preempted the only pod that it can.
 fn after_preemption() -> Driver {
     let mut driver = Driver::new([victim(), on("w2", pod("fixture", 99, "4")), pod("first", 10, "3")]);
@@ -48,15 +56,48 @@ fn a_late_failure_does_not_end_the_nomination_of_a_new_pod_with_the_same_name() 
 
 #[test]
 fn a_new_leader_keeps_capacity_for_a_pod_whose_victims_are_terminating() {
-    let terminating = with(victim(), "/metadata/deletionTimestamp", json!("2026-01-01T00:00:00Z"));
-    let nominated = with(pod("first", 10, "3"), "/status/nominatedNodeName", json!("w1"));
-    let mut driver = Driver::new([terminating, on("w2", pod("fixture", 99, "4")), nominated]);
+    let conditions = json!([{"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler"}]);
+    let preempted = with(terminating(victim()), "/status/conditions", conditions);
+    let mut driver = Driver::new([preempted, on("w2", pod("fixture", 99, "4")), nominated("w1", pod("first", 10, "3"))]);
     driver.expect(&["not eligible due to a terminating pod on the nominated node"]);
     driver.delete(victim());
     driver.apply(pod("replacement", 0, "4"));
     driver.expect(&["replacement: 0/2 nodes are available"]);
     driver.wait(1);
     driver.expect(&["first: bind w1", "replacement: 0/2 nodes are available"]);
+}
+
+#[test]
+fn a_pod_that_terminates_for_another_reason_does_not_hold_up_preemption() {
+    let stuck = terminating(on("w1", pod("stuck", 0, "0")));
+    let mut driver = Driver::new([stuck, victim(), on("w2", pod("fixture", 99, "4")), nominated("w1", pod("first", 10, "3"))]);
+    driver.expect(&["first: preempt victim on w1"]);
+}
+
+#[test]
+fn the_nominated_node_is_used_if_the_pod_fits_there_and_is_kept_for_it() {
+    let busy = on("w2", pod("busy", 0, "2"));
+    Driver::new([busy.clone(), nominated("w2", pod("p", 0, "1"))]).expect(&["p: bind w2"]);
+    Driver::new([busy.clone(), nominated("w2", pod("p", 0, "3"))]).expect(&["p: bind w1"]);
+    Driver::new([busy.clone(), nominated("gone", pod("p", 0, "1"))]).expect(&["p: bind w1"]);
+    Driver::new([busy, pod("earlier", 0, "1"), nominated("w1", pod("p", 0, "4"))]).expect(&["earlier: bind w2", "p: bind w1"]);
+}
+
+#[test]
+fn preemption_ends_the_nominations_of_lower_priority_on_its_node() {
+    let mut driver = after_preemption();
+    driver.apply(pod("greater", 20, "3"));
+    driver.expect(&["greater: preempt victim on w1, displace first"]);
+}
+
+#[test]
+fn a_pod_that_is_only_nominated_satisfies_no_affinity() {
+    let mut driver =
+        Driver::new([victim(), on("w2", pod("fixture", 99, "4")), with(pod("db", 10, "3"), "/metadata/labels/app", json!("db"))]);
+    driver.expect(&["db: preempt victim on w1"]);
+    let term = json!([{"topologyKey": "host", "labelSelector": {"matchLabels": {"app": "db"}}}]);
+    driver.apply(with(pod("web", 0, "0"), "/spec/affinity/podAffinity/requiredDuringSchedulingIgnoredDuringExecution", term));
+    driver.expect(&["2 node(s) didn't match pod affinity rules"]);
 }
 
 #[test]

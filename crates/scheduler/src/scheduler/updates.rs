@@ -12,7 +12,6 @@ use kube::ResourceExt;
 use tricorn_client::Key;
 
 use super::Scheduler;
-use crate::SCHEDULER_NAME;
 use crate::cache::{Delta, PodInfo, claim_of};
 use crate::framework::ClusterEvent;
 
@@ -62,12 +61,13 @@ impl Scheduler {
                 self.storage_changed(ClusterEvent::StorageClass, delta.deleted, now);
             }
             Update::CsiNode(delta) => {
-                if self.cache.storage.csi_nodes.apply(&delta).is_some_and(|old| delta.deleted || old.spec != delta.object.spec) {
+                if self.cache.storage.csi_nodes.apply(&delta).is_none_or(|old| delta.deleted || old.spec != delta.object.spec) {
                     self.queue.on_event(&ClusterEvent::VolumeLimits, now);
                 }
             }
             Update::CsiDriver(delta) => {
                 self.cache.storage.drivers.apply(&delta);
+                self.queue.on_event(&ClusterEvent::VolumeLimits, now);
                 self.queue.on_event(&ClusterEvent::StorageCapacity, now);
             }
             Update::StorageCapacity(delta) => {
@@ -161,7 +161,12 @@ impl Scheduler {
         let pod = Arc::new(PodInfo::new(object));
         let has_ended =
             deleted || matches!(pod.pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"));
-        if !has_ended && pod.node_name().is_none() && is_responsible_for(&pod) {
+        if !has_ended && pod.node_name().is_none() && !pod.is_terminating() && self.config.profile(&pod).is_some() {
+            // The nomination may come from an earlier leader, or from another component such as an autoscaler.
+            let is_assumed = self.cache.pod(&pod.key).is_some();
+            if !is_assumed && self.queue.get(&pod.key).and_then(|old| old.nominated_node()) != pod.nominated_node() {
+                self.set_nomination(&pod, pod.nominated_node(), now);
+            }
             return self.queue.upsert(pod);
         }
         self.queue.remove(&pod.key);
@@ -179,11 +184,6 @@ impl Scheduler {
         };
         event.iter().for_each(|event| self.queue.on_event(event, now));
     }
-}
-
-fn is_responsible_for(pod: &PodInfo) -> bool {
-    let name = pod.pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref());
-    name.is_none_or(|name| name == SCHEDULER_NAME) && !pod.is_terminating()
 }
 
 fn node_events(old: &Node, new: &Node) -> Vec<ClusterEvent> {

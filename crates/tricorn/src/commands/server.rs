@@ -10,9 +10,10 @@ mod worker;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::builder::RangedU64ValueParser;
 use tricorn_cluster::join::{ServerJoinConfig, TokenSource};
 use tricorn_cluster::protocol::{Addon, NetworkSettings};
@@ -93,6 +94,9 @@ pub struct Args {
     /// Time without a heartbeat after which a node is marked unreachable
     #[arg(long, env = "TRICORN_NODE_MONITOR_GRACE_PERIOD", value_name = "TIME", default_value = "40s", value_parser = units::seconds::<u64>(1..=3600))]
     node_monitor_grace_period: u64,
+    /// KubeSchedulerConfiguration file with the scheduler's profiles and extenders; must be the same on all servers
+    #[arg(long, env = "TRICORN_SCHEDULER_CONFIG", value_name = "FILE")]
+    scheduler_config: Option<PathBuf>,
     /// Database size, such as 8Gi, above which writes are refused; 0 for no limit. `tricorn quota` changes it at runtime
     #[arg(long, env = "TRICORN_QUOTA_BACKEND_BYTES", value_name = "SIZE", default_value_t = 0, value_parser = units::bytes::<u64>(..))]
     quota_backend_bytes: u64,
@@ -172,6 +176,11 @@ impl Args {
         let [cluster_cidr, service_cidr] =
             [&self.cluster_cidr, &self.service_cidr].map(|ranges| ranges.iter().map(|range| range.trim()).collect::<Vec<_>>().join(","));
         let cluster_dns = self.cluster_dns.map_or_else(|| server::default_cluster_dns(&service_cidr), Ok)?;
+        ensure!(
+            self.scheduler_config.is_none() || !self.disable.contains(&Addon::Scheduler),
+            "--scheduler-config has no effect with --disable scheduler: give the file to kube-scheduler as --config"
+        );
+        let scheduler = self.scheduler_config.as_deref().map(tricorn_scheduler::Config::load).transpose()?;
         let mut config = server::Config {
             vip: self.vip.config()?,
             backups: self.backup.config(&data_dir)?,
@@ -201,6 +210,7 @@ impl Args {
             },
             disabled: self.disable,
             node_monitor_grace: Duration::from_secs(self.node_monitor_grace_period),
+            scheduler: Arc::new(scheduler.unwrap_or_default()),
             quota_bytes: self.quota_backend_bytes,
             scrub_interval: self.scrub_interval,
             timing: Timing { max_apply_gap: self.max_apply_gap, ..timing(self.heartbeat_interval, self.election_timeout)? },

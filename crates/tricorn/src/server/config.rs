@@ -33,6 +33,8 @@ pub struct Config {
     pub disabled: Vec<Addon>,
     /// How long a node may miss heartbeats before it is marked unreachable.
     pub node_monitor_grace: Duration,
+    /// The scheduler's profiles and extenders.
+    pub scheduler: Arc<tricorn_scheduler::Config>,
     /// The store's quota; 0 for no limit.
     pub quota_bytes: u64,
     /// How much history the store keeps.

@@ -29,6 +29,8 @@ pub struct LeaderComponents {
     pub api: ApiServer,
     /// Settings of the controllers.
     pub controllers: Arc<tricorn_controllers::Config>,
+    /// Settings of the scheduler.
+    pub scheduler: Arc<tricorn_scheduler::Config>,
     /// The components that are switched off.
     pub disabled: Vec<Addon>,
 }
@@ -118,6 +120,7 @@ impl LeaderComponents {
         };
         let run_controllers = if active.controllers { tricorn_controllers::run } else { tricorn_controllers::run_beside_upstream };
         let scheduling = tricorn_scheduler::Context {
+            config: self.scheduler.clone(),
             client: scheduler,
             informers: informers.clone(),
             recorder: scheduler_recorder,

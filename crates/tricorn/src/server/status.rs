@@ -38,6 +38,7 @@ pub(super) fn shared_settings(config: &Config) -> BTreeMap<String, String> {
         ("quota-backend-bytes", config.quota_bytes.to_string()),
         ("auto-compaction-retention", retention),
         ("node-monitor-grace-period", format!("{}s", config.node_monitor_grace.as_secs())),
+        ("scheduler-config", config.scheduler.digest().unwrap_or("none").to_owned()),
     ];
     settings.into_iter().map(|(flag, value)| (flag.to_owned(), value)).collect()
 }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::framework::{TieBreak, select_node};
-use crate::testing::{delta, info, node, pod, with};
+use crate::testing::{default_profile, delta, info, node, pod, with};
 
 /// Two nodes with 4 CPUs, and pods given by name, node, priority and CPUs. Each pod has its name as the label `app`.
 fn cluster(pods: &[(&str, &str, i32, &str)]) -> Cache {
@@ -18,10 +18,14 @@ fn cluster(pods: &[(&str, &str, i32, &str)]) -> Cache {
 
 fn outcome(incoming: &Value, cluster: &Cache) -> Result<(String, Vec<String>), String> {
     let incoming = info(incoming.clone());
-    let error = select_node(PLUGINS, &incoming, cluster, TieBreak::default()).unwrap_err();
-    match DefaultPreemption.post_filter(&incoming, cluster, &error).unwrap() {
-        PostFilterResult::Preempt(found) => Ok((found.node, found.victims.iter().map(|victim| victim.key.name.clone()).collect())),
-        PostFilterResult::Wait(reason) | PostFilterResult::Unschedulable(reason) | PostFilterResult::Release { reason, .. } => Err(reason),
+    let error = select_node(default_profile(), &incoming, cluster, TieBreak::default(), None).unwrap_err();
+    match DefaultPreemption::default().post_filter(default_profile(), &incoming, cluster, &error).unwrap() {
+        PostFilterResult::Preempt(candidates) => {
+            let found = Preemption::cheapest(candidates).unwrap();
+            Ok((found.node, found.victims.iter().map(|victim| victim.key.name.clone()).collect()))
+        }
+        PostFilterResult::Wait(reason) | PostFilterResult::Unschedulable(reason) => Err(reason),
+        other @ PostFilterResult::Release { .. } => panic!("{other:?}"),
     }
 }
 
@@ -82,6 +86,15 @@ fn a_pod_that_fits_no_empty_node_does_not_preempt() {
     );
 }
 
+#[test]
+fn the_message_says_why_removing_all_victims_is_not_enough() {
+    let full = cluster(&[("a", "w1", 1, "1"), ("b", "w1", 9, "3"), ("c", "w2", 9, "4")]);
+    assert_eq!(
+        outcome(&pod("p", 5, "2"), &full),
+        Err("preemption: 0/2 nodes are available: 1 Insufficient cpu, 1 No preemption victims found for incoming pod.".into())
+    );
+}
+
 /// Priority, CPUs, app, the kind of constraint, the app that it selects, and its topology key.
 type PodParams = (i32, u8, u8, u8, u8, &'static str);
 
@@ -107,7 +120,7 @@ fn pod_from_params(name: &str, (priority, cpu, app, constraint, others, key): Po
 
 /// The victims that are found by really removing pods, and running PreFilter again after each.
 fn by_recounting(pod: &PodInfo, cluster: &Cache, info: &NodeInfo) -> Vec<String> {
-    let fits = |cluster: &Cache| Filters::new(PLUGINS, pod, cluster).unwrap().filter(cluster.node(info.name()).unwrap()).is_ok();
+    let fits = |cluster: &Cache| Filters::new(default_profile(), pod, cluster).unwrap().filter(cluster.node(info.name()).unwrap()).is_ok();
     let take = |cluster: &mut Cache, other: &PodInfo| assert!(cluster.remove_pod(&other.key).is_some());
     let (mut cluster, mut victims) = (cluster.clone(), Vec::new());
     let mut lower: Vec<_> = info.pods.iter().filter(|other| other.priority < pod.priority).collect();
@@ -139,7 +152,7 @@ proptest! {
             cluster.set_pod(pod_from_params(&n.to_string(), params), &node.to_string());
         }
         let pod = pod_from_params("incoming", incoming);
-        let mut filters = Filters::new(PLUGINS, &pod, &cluster).unwrap();
+        let mut filters = Filters::new(default_profile(), &pod, &cluster).unwrap();
         let mut budgets = Budgets { cache: &cluster, by_namespace: HashMap::new() };
         for info in cluster.nodes() {
             let found = select_victims(&pod, &mut filters, info, &mut budgets).unwrap_or_default();

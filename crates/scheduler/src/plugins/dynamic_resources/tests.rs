@@ -99,7 +99,7 @@ fn a_pod_waits_for_its_claim_its_class_and_a_complete_pool() {
 fn two_pods_never_get_one_device() {
     let mut driver = Driver::new([class(), slice("w1", 1), claim("a", 1), claim("b", 1), user("p", &["a"]), user("q", &["b"])]);
     let (first, action) = driver.next_action().unwrap();
-    assert!(matches!(action, Action::PreBind(_)));
+    assert!(matches!(action, Action::PreBind { .. }));
     driver.apply(user("sharer", &["a"]));
     driver.expect(&[NO_DEVICES, "resource claim default/a is in the process of being allocated"]);
 

@@ -12,8 +12,8 @@ use crate::cache::{NodeInfo, Storage};
 pub(super) enum Capacity {
     /// The driver does not report its capacity.
     Unlimited,
-    /// The nodes that match one of these topologies.
-    Within(Vec<Selector>),
+    /// The nodes that match one of these topologies. Each comes with its free bytes.
+    Within(Vec<(Selector, i64)>),
 }
 
 impl Capacity {
@@ -27,15 +27,20 @@ impl Capacity {
             class.metadata.name.as_ref() == Some(&reported.storage_class_name) && largest.is_some_and(|size| scaled(size, 1) >= bytes)
         };
         // Storage without a topology is accessible from no node.
-        let topologies =
-            storage.capacities.all().filter(|reported| suffices(reported)).filter_map(|reported| reported.node_topology.clone());
-        Self::Within(topologies.filter_map(|topology| Selector::try_from(topology).ok()).collect())
+        let read = |reported: &CSIStorageCapacity| {
+            let free = reported.capacity.as_ref().or(reported.maximum_volume_size.as_ref())?;
+            Some((Selector::try_from(reported.node_topology.clone()?).ok()?, scaled(free, 1)))
+        };
+        Self::Within(storage.capacities.all().filter(|reported| suffices(reported)).filter_map(|reported| read(reported)).collect())
     }
 
     pub(super) fn suffices_on(&self, node: &NodeInfo) -> bool {
-        match self {
-            Self::Unlimited => true,
-            Self::Within(topologies) => topologies.iter().any(|topology| topology.matches(node.labels())),
-        }
+        matches!(self, Self::Unlimited) || self.reported_on(node).is_some()
+    }
+
+    /// The free bytes of the storage that the claim would be provisioned from.
+    pub(super) fn reported_on(&self, node: &NodeInfo) -> Option<i64> {
+        let Self::Within(topologies) = self else { return None };
+        topologies.iter().find(|(topology, _)| topology.matches(node.labels())).map(|(_, free)| *free)
     }
 }

@@ -4,6 +4,7 @@
 //! persistent volume controller and the provisioner do the rest, and the pod is bound once the cache shows every claim as Bound.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures::future::{BoxFuture, try_join_all};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -22,7 +23,7 @@ const WRITE_ATTEMPTS: usize = 5;
 pub(super) struct ClaimBinding {
     claim: Arc<PersistentVolumeClaim>,
     /// An existing volume, or `None` to have one provisioned.
-    volume: Option<Arc<PersistentVolume>>,
+    pub(super) volume: Option<Arc<PersistentVolume>>,
     /// The resource version of the volume or claim after PreBind's write. Older versions in the cache say nothing about the outcome.
     written: OnceLock<u64>,
 }
@@ -76,16 +77,17 @@ impl ClaimBinding {
 pub(super) struct VolumeReservation {
     node: String,
     bindings: Vec<ClaimBinding>,
+    timeout: Duration,
 }
 
 impl VolumeReservation {
-    pub(super) fn assume(bindings: Vec<ClaimBinding>, node: &str, cache: &mut Cache) -> Self {
+    pub(super) fn assume(bindings: Vec<ClaimBinding>, node: &str, timeout: Duration, cache: &mut Cache) -> Self {
         for ClaimBinding { claim, volume, .. } in &bindings {
             let assumption =
                 volume.as_ref().map_or_else(|| Assumption::Node(node.to_owned()), |volume| Assumption::Volume(volume.name_any()));
             cache.storage.assumed.assume(claim, assumption);
         }
-        Self { node: node.to_owned(), bindings }
+        Self { node: node.to_owned(), bindings, timeout }
     }
 }
 
@@ -100,6 +102,10 @@ impl Reservation for VolumeReservation {
             self.bindings.iter().try_fold(true, |all, binding| Ok(binding.is_ready(node, &cache.storage)? && all))
         };
         check().map_err(|error: String| format!("binding volumes: {error}"))
+    }
+
+    fn timeout(&self) -> Duration {
+        self.timeout
     }
 
     fn unreserve(&self, cache: &mut Cache) {

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::testing::{Driver, node, on, pod, with};
+use crate::testing::{Driver, node, on, plugin_args, pod, with};
 
 fn class(provisioner: &str) -> Value {
     json!({"kind": "StorageClass", "metadata": {"name": "late"}, "provisioner": provisioner, "volumeBindingMode": "WaitForFirstConsumer"})
@@ -50,7 +50,6 @@ fn a_pod_with_unusable_volumes_does_not_preempt() {
     let zoned_volume = with(volume("v", "w1"), "/metadata/labels", json!({"topology.kubernetes.io/zone": "b__c"}));
     let exclusive = with(bound(claim("c"), "v"), "/spec/accessModes", json!(["ReadWriteOncePod"]));
     let in_use = on("w2", using(pod("holder", 99, "0"), &["c"]));
-    let no_victims = "No preemption victims found";
     for (objects, expected) in [
         (
             vec![],
@@ -60,11 +59,11 @@ fn a_pod_with_unusable_volumes_does_not_preempt() {
         (vec![class("p"), with(claim("c"), "/spec/volumeName", json!("v"))], UNBOUND_IMMEDIATE),
         (vec![class("p"), deleting], "persistentvolumeclaim \"c\" is being deleted"),
         (vec![with(bound(claim("c"), "v"), "/status/phase", json!("Lost"))], "bound to non-existent persistentvolume \"v\""),
-        (vec![bound(claim("c"), "v")], no_victims),
-        (vec![bound(claim("c"), "v"), volume("v", "elsewhere")], no_victims),
-        (vec![class(volumes::NO_PROVISIONER), claim("c")], no_victims),
-        (vec![zoned_node, zoned_volume, bound(claim("c"), "v")], no_victims),
-        (vec![exclusive, volume("v", "w1"), in_use], no_victims),
+        (vec![bound(claim("c"), "v")], VOLUME_MISSING),
+        (vec![bound(claim("c"), "v"), volume("v", "elsewhere")], NODE_CONFLICT),
+        (vec![class(volumes::NO_PROVISIONER), claim("c")], BIND_CONFLICT),
+        (vec![zoned_node, zoned_volume, bound(claim("c"), "v")], "no available volume zone"),
+        (vec![exclusive, volume("v", "w1"), in_use], "ReadWriteOncePod"),
     ] {
         let full = [on("w1", pod("a", 0, "4")), on("w2", pod("b", 0, "4")), using(pod("high", 10, "1"), &["c"])];
         Driver::new(full.into_iter().chain(objects)).expect(&[expected]);
@@ -89,6 +88,45 @@ fn no_back_off_delays_a_pod_whose_storage_arrives_late() {
     driver.expect(&[VOLUME_MISSING]);
     driver.apply(reserved(volume("v", "w2"), "c"));
     driver.expect(&["p: bind w2"]);
+}
+
+fn pre_bind_node(mut driver: Driver) -> String {
+    let Some((_, crate::scheduler::Action::PreBind { node, .. })) = driver.next_action() else { panic!("the pod has a claim to bind") };
+    node
+}
+
+#[test]
+fn the_node_with_the_most_free_storage_is_preferred_unless_the_shape_says_otherwise() {
+    let free = |node: &str, size: &str| {
+        json!({"kind": "CSIStorageCapacity", "metadata": {"name": node, "namespace": "default"}, "storageClassName": "late",
+            "nodeTopology": {"matchLabels": {"host": node}}, "capacity": size})
+    };
+    let driver = json!({"kind": "CSIDriver", "metadata": {"name": "p"}, "spec": {"storageCapacity": true}});
+    let large = with(volume("large", "w2"), "/spec/capacity/storage", json!("2Gi"));
+    let rising = plugin_args("VolumeBinding", json!({"shape": [{"utilization": 0, "score": 0}, {"utilization": 100, "score": 10}]}));
+    for storage in [vec![driver, free("w1", "2Gi"), free("w2", "10Gi")], vec![volume("exact", "w1"), large]] {
+        let objects = || storage.iter().cloned().chain([class("p"), claim("c"), user("p", &["c"])]);
+        assert_eq!([pre_bind_node(Driver::new(objects())), pre_bind_node(Driver::configured(rising.clone(), objects()))], ["w2", "w1"]);
+    }
+}
+
+#[test]
+fn the_wait_for_a_claim_ends_after_the_configured_time() {
+    let fields = plugin_args("VolumeBinding", json!({"bindTimeoutSeconds": 5}));
+    let mut driver = Driver::configured(fields, [class("p"), claim("c"), user("p", &["c"])]);
+    driver.expect(&["p: pre-bind"]);
+    driver.wait(5);
+    driver.expect(&["timed out after 5 seconds"]);
+}
+
+#[test]
+fn a_preempted_pod_that_waits_for_its_claim_is_not_deleted() {
+    let mut driver = Driver::new([on("w2", pod("fixture", 99, "4")), class("p"), claim("c"), user("p", &["c"])]);
+    driver.expect(&["p: pre-bind"]);
+    driver.apply(pod("high", 10, "4"));
+    driver.expect(&["high: preempt  on w1", "p: preempted by pod high"]);
+    driver.wait(1);
+    driver.expect(&["high: bind w1", "p: 0/2 nodes are available"]);
 }
 
 #[test]
