@@ -3,6 +3,7 @@
 //! The time since a heartbeat is measured on this server's clock, from when it saw the heartbeat, so clock skew does no harm.
 
 mod plan;
+mod zones;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,26 +11,30 @@ use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use kube::ResourceExt;
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::Instant;
-use tricorn_client::{Change, Clock, EventKind, Index, Key, Next, Objects, Queue, Recorder, RequestError};
+use tricorn_client::{Change, Clock, EventKind, Index, Informer, Key, Next, Objects, Queue, Recorder, RequestError};
 
-use self::plan::{condition, desired_taints, eviction_interval, is_evicting, readiness, unknown_conditions};
+pub(super) use self::plan::is_readiness_eviction_taint;
+use self::plan::{condition, desired_taints, is_evicting, outdated_labels, readiness, unknown_conditions};
+use self::zones::{Health, Limiter, is_counted, zone};
 use super::taints;
 use crate::framework::{Builder, Context, ControllerError, parallelize, pods};
 
 const WORKERS: usize = 8;
 /// The namespace in which kubelets renew their leases.
 const LEASE_NAMESPACE: &str = "kube-node-lease";
-/// The values of the index of nodes.
-const READY: &str = "ready";
-const NOT_READY: &str = "not-ready";
+/// Takes the place of a zone in the index of nodes, for all zones together.
+const CLUSTER: &str = "";
+/// The value in that index of all nodes that are not ready, whether they are counted or not.
+const ALL_NOT_READY: &str = "not-ready";
 
 struct Controller {
     nodes: Index<Node>,
+    leases: Informer<Lease>,
     pods_by_node: Index<Pod>,
     grace: Duration,
     period: Duration,
@@ -37,8 +42,7 @@ struct Controller {
     heartbeats: Mutex<HashMap<String, Instant>>,
     /// When any node last renewed its lease.
     last_renewal: Mutex<Instant>,
-    /// When a node was last given a NoExecute taint.
-    last_eviction: Mutex<Option<Instant>>,
+    limiter: Mutex<Limiter>,
     objects: Objects,
     recorder: Recorder,
     clock: Clock,
@@ -48,13 +52,14 @@ struct Controller {
 pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "node_lifecycle_controller").workers(WORKERS);
     let this = Arc::new(Controller {
-        nodes: builder.index(|node: &Node| vec![if readiness(node) == "True" { READY } else { NOT_READY }.to_owned()]),
+        nodes: builder.index(index_values),
+        leases: builder.reads(),
         pods_by_node: builder.index(pods::by_node),
         grace: context.config.node_monitor_grace,
         period: context.config.node_monitor_period,
         heartbeats: Mutex::default(),
         last_renewal: Mutex::new(context.clock.instant()),
-        last_eviction: Mutex::default(),
+        limiter: Mutex::default(),
         objects: context.objects(),
         recorder: context.recorder.clone(),
         clock: context.clock.clone(),
@@ -62,8 +67,22 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let own = this.clone();
     builder.on_change(this.nodes.informer(), move |change, queue| own.node_changed(change, queue));
     let own = this.clone();
-    builder.on_change(&context.informers.of(), move |change, _| own.lease_changed(change));
+    builder.on_change(&this.leases, move |change, _| own.lease_changed(change));
     builder.reconcile(this, Controller::reconcile).await
+}
+
+fn index_value(zone: &str, is_ready: bool) -> String {
+    format!("{zone}:{is_ready}")
+}
+
+fn index_values(node: &Node) -> Vec<String> {
+    let is_ready = readiness(node) == "True";
+    let counted = is_counted(node).then(|| [index_value(CLUSTER, is_ready), index_value(&zone(node), is_ready)]);
+    counted.into_iter().flatten().chain((!is_ready).then(|| ALL_NOT_READY.to_owned())).collect()
+}
+
+fn renew_time(lease: &Lease) -> Option<&MicroTime> {
+    lease.spec.as_ref()?.renew_time.as_ref()
 }
 
 impl Controller {
@@ -76,18 +95,26 @@ impl Controller {
         } else if change.old().is_none_or(|old| heartbeat(old) != heartbeat(node)) {
             self.heartbeats.lock().insert(node.name_any(), self.clock.instant());
         }
+        if change.old().is_none() {
+            let (reason, message) = match change {
+                Change::Deleted(_) => ("RemovingNode", format!("Removing Node {} from Controller", node.name_any())),
+                _ => ("RegisteredNode", format!("Registered Node {} in Controller", node.name_any())),
+            };
+            self.recorder.event(node.as_ref(), EventKind::Normal, reason, format!("Node {} event: {message}", node.name_any()));
+        }
         queue.add(Key::of(node.as_ref()));
         // Evictions stop when the last ready node is lost, and resume when the first node is ready again.
         let is_transition = is_deleted || change.old().is_some_and(|old| readiness(old) != readiness(node));
-        if is_transition && self.nodes.count(READY) <= 1 {
-            self.nodes.get(NOT_READY).iter().for_each(|node| queue.add(Key::of(node.as_ref())));
+        if is_transition && self.nodes.count(&index_value(CLUSTER, true)) <= 1 {
+            self.nodes.get(ALL_NOT_READY).iter().for_each(|node| queue.add(Key::of(node.as_ref())));
         }
     }
 
     fn lease_changed(&self, change: &Change<Lease>) {
         let (Change::Added(lease) | Change::Updated { new: lease, .. }) = change else { return };
-        let renewed = |lease: &Lease| lease.spec.as_ref().and_then(|spec| spec.renew_time.clone());
-        if lease.metadata.namespace.as_deref() == Some(LEASE_NAMESPACE) && change.old().is_none_or(|old| renewed(old) != renewed(lease)) {
+        if lease.metadata.namespace.as_deref() == Some(LEASE_NAMESPACE)
+            && change.old().is_none_or(|old| renew_time(old) != renew_time(lease))
+        {
             let now = self.clock.instant();
             self.heartbeats.lock().entry(lease.name_any()).and_modify(|seen| *seen = now);
             *self.last_renewal.lock() = now;
@@ -96,9 +123,16 @@ impl Controller {
 
     async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
         let Some(mut node) = self.nodes.informer().get(&key).map(Arc::unwrap_or_clone) else { return Ok(Next::Done) };
+        let lease = self.leases.get(&Key::new(LEASE_NAMESPACE, &key.name));
         let since_heartbeat = self.heartbeats.lock().get(&key.name).map_or(Duration::ZERO, |seen| self.clock.instant() - *seen);
         let is_grace_expired = since_heartbeat >= self.grace;
         if is_grace_expired && let Some(conditions) = unknown_conditions(&node, self.clock.now()) {
+            // A watch that lags must not make healthy nodes look silent.
+            let live = self.objects.get::<Lease>(Some(LEASE_NAMESPACE), &key.name).await;
+            let live = live.inspect_err(|error| self.reset_heartbeats_on_store_outage(error))?;
+            if live.is_some_and(|live| renew_time(&live) != lease.as_deref().and_then(renew_time)) {
+                return Ok(Next::After(self.period));
+            }
             node.status.get_or_insert_default().conditions = Some(conditions);
             node = self.objects.update_status(&node).await.inspect_err(|error| self.reset_heartbeats_on_store_outage(error))?;
             self.recorder.event(&node, EventKind::Normal, "NodeNotReady", format!("Node {key} status is now: NodeNotReady"));
@@ -107,8 +141,10 @@ impl Controller {
         let is_unhealthy = readiness(&node) == "False" || (readiness(&node) != "True" && is_grace_expired);
         let evict = (is_unhealthy || is_evicting(&node)) && self.may_evict(&node);
         let desired = desired_taints(&node, evict, self.clock.now());
-        if desired != taints(&node) {
-            let patch = json!({"metadata": {"resourceVersion": node.metadata.resource_version}, "spec": {"taints": desired}});
+        let labels = outdated_labels(&node);
+        if desired != taints(&node) || !labels.is_empty() {
+            let patch =
+                json!({"metadata": {"resourceVersion": node.metadata.resource_version, "labels": labels}, "spec": {"taints": desired}});
             self.objects.merge::<Node>(None, &key.name, patch).await?;
         }
         if readiness(&node) != "True" {
@@ -132,20 +168,23 @@ impl Controller {
 
     /// Whether a node that is not ready may get or keep its NoExecute taint. Granting a new one uses up the rate limit.
     fn may_evict(&self, node: &Node) -> bool {
-        // The cache may still show this node as ready, if it has only just been marked Unknown.
-        let cached = self.nodes.informer().get(&Key::of(node));
-        let ready = self.nodes.count(READY).saturating_sub(usize::from(cached.is_some_and(|cached| readiness(&cached) == "True")));
-        // With no ready node, evicted pods would have nowhere to go.
-        if ready == 0 || is_evicting(node) {
-            return ready > 0;
+        // With no ready node, evicted pods would have nowhere to go, and the fault is likelier to be on this side.
+        if self.health(CLUSTER, node).is_fully_disrupted() {
+            return false;
         }
-        let (mut last, now, total) = (self.last_eviction.lock(), self.clock.instant(), self.nodes.informer().len());
-        let interval = eviction_interval(total.saturating_sub(ready), total);
-        let is_due = interval.is_some_and(|interval| last.is_none_or(|last| now - last >= interval));
-        if is_due {
-            *last = Some(now);
-        }
-        is_due
+        let zone = zone(node);
+        let health = self.health(&zone, node);
+        is_evicting(node) || self.limiter.lock().allow(zone, health, &node.name_any(), self.clock.instant())
+    }
+
+    /// The health of a zone, with this version of `node`. The cache may still show it as ready, if it has only just been marked Unknown.
+    fn health(&self, zone: &str, node: &Node) -> Health {
+        let cached = self.nodes.informer().get(&Key::of(node)).map(|cached| index_values(&cached)).unwrap_or_default();
+        let count = |is_ready: bool| {
+            let value = index_value(zone, is_ready);
+            self.nodes.count(&value).saturating_sub(usize::from(cached.contains(&value))) + usize::from(index_values(node).contains(&value))
+        };
+        Health { ready: count(true), not_ready: count(false) }
     }
 
     /// Marks a pod as not ready, which removes it from its Services. Its unreachable kubelet cannot do that.

@@ -9,19 +9,23 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use parking_lot::Mutex;
 use serde_json::json;
-use tricorn_client::scheduling::tolerates;
+use tricorn_client::scheduling::find_toleration;
 use tricorn_client::{Change, Clock, Deletion, EventKind, Informer, Key, Next, Objects, Recorder, RequestError};
 
+use super::lifecycle::is_readiness_eviction_taint;
 use super::taints;
 use crate::framework::{Builder, Context, ControllerError, pods};
 
 const WORKERS: usize = 8;
 
+/// When a pod was first seen with each of its node's taints, by [`timer_name`].
+type Timers = HashMap<String, Timestamp>;
+
 struct Controller {
     nodes: Informer<Node>,
     pods: Informer<Pod>,
-    /// For each pod whose toleration is running out: its UID, and when it was first seen with the taint.
-    tainted_since: Mutex<HashMap<Key, (String, Timestamp)>>,
+    /// For each pod whose toleration is running out: its UID and its timers.
+    tainted_since: Mutex<HashMap<Key, (String, Timers)>>,
     objects: Objects,
     recorder: Recorder,
     clock: Clock,
@@ -64,21 +68,26 @@ fn tolerations(pod: &Pod) -> &[Toleration] {
     pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default()
 }
 
-/// When a pod must be evicted; `None` if never.
+/// The taints `not-ready` and `unreachable` share a timer, or a node that alternates between them would keep its pods for ever.
+fn timer_name(taint: &Taint) -> &str {
+    if is_readiness_eviction_taint(taint) { "" } else { &taint.key }
+}
+
+/// Starts the timers of new taints, and drops those of taints that are gone.
 ///
-/// As upstream, a toleration runs from `since`, when this controller first saw the pod on the tainted node: a taint need not say when
-/// it was added, and may be older than the pod or than this leader. For a taint that was added later, it runs from then.
-fn deadline<'a>(tolerations: &[Toleration], taints: impl Iterator<Item = &'a Taint>, since: Timestamp) -> Option<Timestamp> {
+/// As upstream, a toleration runs from when this controller first saw the pod with the taint: a taint need not say when it was added, and
+/// may be older than the pod or than this leader.
+fn update_timers(old: &Timers, node: &Node, now: Timestamp) -> Timers {
+    no_execute(node).map(timer_name).map(|name| (name.to_owned(), old.get(name).copied().unwrap_or(now))).collect()
+}
+
+/// When a pod must be evicted; `None` if never.
+fn deadline(pod: &Pod, node: &Node, timers: &Timers) -> Option<Timestamp> {
     let of_taint = |taint: &Taint| {
-        let mut matching = tolerations.iter().filter(|toleration| tolerates(toleration, taint)).peekable();
-        if matching.peek().is_none() {
-            return Some(since);
-        }
-        let seconds = matching.filter_map(|toleration| toleration.toleration_seconds).min()?;
-        let start = taint.time_added.as_ref().map_or(since, |added| added.0.max(since));
-        start.checked_add(SignedDuration::from_secs(seconds.max(0))).ok()
+        let seconds = find_toleration(pod, taint).map_or(Some(0), |toleration| toleration.toleration_seconds)?;
+        timers.get(timer_name(taint))?.checked_add(SignedDuration::from_secs(seconds.max(0))).ok()
     };
-    taints.filter_map(of_taint).min()
+    no_execute(node).filter_map(of_taint).min()
 }
 
 impl Controller {
@@ -87,10 +96,16 @@ impl Controller {
         let Some(pod) = self.pods.get(&key).filter(|pod| !pods::is_deleting(pod)) else { return Ok(Next::Done) };
         let Some(node) = pods::node(&pod).and_then(|name| self.nodes.named(name)) else { return Ok(Next::Done) };
         let now = self.clock.now();
-        let since = known.filter(|(uid, _)| uid == pods::uid(&pod)).map_or(now, |(_, since)| since);
-        let Some(deadline) = deadline(tolerations(&pod), no_execute(&node), since) else { return Ok(Next::Done) };
+        let old = known.filter(|(uid, _)| uid == pods::uid(&pod)).map(|(_, timers)| timers).unwrap_or_default();
+        let timers = update_timers(&old, &node, now);
+        let Some(deadline) = deadline(&pod, &node, &timers) else {
+            if !old.is_empty() {
+                self.recorder.event(pod.as_ref(), EventKind::Normal, "TaintManagerEviction", format!("Cancelling deletion of Pod {key}"));
+            }
+            return Ok(Next::Done);
+        };
         // Kept until the eviction succeeds, so that a retry does not start the time again.
-        self.tainted_since.lock().insert(key.clone(), (pods::uid(&pod).to_owned(), since));
+        self.tainted_since.lock().insert(key.clone(), (pods::uid(&pod).to_owned(), timers));
         if now < deadline {
             return Ok(Next::After(deadline.duration_since(now).unsigned_abs()));
         }
@@ -109,6 +124,7 @@ impl Controller {
             "reason": "DeletionByTaintManager",
             "message": "Taint manager: deleting due to NoExecute taint",
             "lastTransitionTime": Time(self.clock.now()),
+            "observedGeneration": pod.metadata.generation,
         }]}});
         self.objects.strategic_status::<Pod>(key.namespace(), &key.name, patch).await?;
         self.objects.delete::<Pod>(key.namespace(), &key.name, &Deletion::of_uid(pods::uid(pod))).await
@@ -120,22 +136,52 @@ mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
 
-    #[test]
-    fn the_shortest_toleration_sets_the_deadline() {
-        let at = |seconds| Timestamp::from_second(seconds).unwrap();
-        let taint = |added| Taint { key: "k".into(), effect: "NoExecute".into(), time_added: Some(Time(at(added))), value: None };
-        let toleration = |seconds| Toleration { operator: Some("Exists".into()), toleration_seconds: seconds, ..Default::default() };
-        for (tolerations, added, expected) in [
-            (vec![], 1, Some(100)),
-            (vec![toleration(None)], 1, None),
-            (vec![toleration(Some(300))], 1, Some(400)),
-            (vec![toleration(Some(300)), toleration(Some(20))], 1, Some(120)),
-            (vec![toleration(Some(0))], 1, Some(100)),
-            (vec![toleration(Some(i64::MAX))], 1, None),
-            (vec![toleration(Some(300))], 700, Some(1000)),
-        ] {
-            assert_eq!(deadline(&tolerations, [taint(added)].iter(), at(100)), expected.map(at), "{tolerations:?}");
+    /// The deadline, in seconds, after the pod has been seen with each of these sets of taints, 100 seconds apart.
+    fn deadline_after(tolerations: serde_json::Value, history: &[&[&str]]) -> Option<i64> {
+        let pod: Pod = serde_json::from_value(json!({"spec": {"tolerations": tolerations}})).unwrap();
+        let (mut timers, mut node) = (Timers::new(), Node::default());
+        for (keys, step) in history.iter().zip(0..) {
+            let taints: Vec<_> = keys.iter().map(|key| json!({"key": key, "effect": "NoExecute"})).collect();
+            node = serde_json::from_value(json!({"spec": {"taints": taints}})).unwrap();
+            timers = update_timers(&timers, &node, Timestamp::from_second(100 * step).unwrap());
         }
-        assert_eq!(deadline(&[], [].iter(), at(0)), None);
+        deadline(&pod, &node, &timers).map(Timestamp::as_second)
+    }
+
+    fn toleration(key: &str, seconds: Option<i64>) -> serde_json::Value {
+        json!({"key": key, "operator": "Exists", "tolerationSeconds": seconds})
+    }
+
+    #[test]
+    fn the_first_matching_toleration_sets_the_deadline() {
+        for (seconds, expected) in [
+            (vec![], Some(0)),
+            (vec![None], None),
+            (vec![Some(300), Some(20)], Some(300)),
+            (vec![None, Some(20)], None),
+            (vec![Some(20), None], Some(20)),
+            (vec![Some(-5)], Some(0)),
+            (vec![Some(i64::MAX)], None),
+        ] {
+            assert_eq!(
+                deadline_after(seconds.iter().map(|seconds| toleration("", *seconds)).collect(), &[&["k"]]),
+                expected,
+                "{seconds:?}"
+            );
+        }
+        assert_eq!(deadline_after(json!([]), &[&[]]), None);
+    }
+
+    #[test]
+    fn each_taint_has_its_own_timer_and_the_earliest_decides() {
+        let tolerations = json!([toleration("a", Some(300)), toleration("b", Some(20))]);
+        assert_eq!(deadline_after(tolerations.clone(), &[&["a"], &["a", "b"]]), Some(120));
+        assert_eq!(deadline_after(tolerations, &[&["a"], &[], &["a"]]), Some(500));
+    }
+
+    #[test]
+    fn a_change_between_not_ready_and_unreachable_does_not_restart_the_toleration() {
+        let history: [&[&str]; 2] = [&["node.kubernetes.io/not-ready"], &["node.kubernetes.io/unreachable"]];
+        assert_eq!(deadline_after(json!([toleration("", Some(300))]), &history), Some(300));
     }
 }

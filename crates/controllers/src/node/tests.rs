@@ -105,3 +105,69 @@ async fn nothing_is_evicted_while_no_node_is_ready() {
     post_ready(&h, "w1").await;
     h.wait_for("w2", is_evicting).await;
 }
+
+/// Adds ready nodes with these labels.
+async fn add_nodes(h: &Harness, names: &[&str], labels: serde_json::Value) {
+    for name in names {
+        h.create::<Node>(json!({"metadata": {"name": name, "labels": labels}})).await;
+        post_ready(h, name).await;
+    }
+}
+
+/// Lets the grace period of all other nodes expire.
+async fn keep_alive_only(h: &Harness, names: &[&str]) {
+    h.advance(GRACE / 2).await;
+    for name in names {
+        post_ready(h, name).await;
+    }
+    h.advance(GRACE / 2).await;
+    h.wait_list::<Node>(|nodes| nodes.iter().filter(|node| taints(node).is_empty()).count() == names.len()).await;
+}
+
+/// The number of nodes with a NoExecute taint, after each of three intervals of the rate limit.
+async fn evictions_over_time(h: &Harness) -> Vec<usize> {
+    let mut counts = Vec::new();
+    for _ in 0..3 {
+        h.advance(Duration::from_secs(10)).await;
+        h.wait_idle().await;
+        counts.push(h.list::<Node>().await.iter().filter(|node| is_evicting(node)).count());
+    }
+    counts
+}
+
+#[tokio::test]
+async fn a_lost_zone_is_evicted_although_it_had_most_of_the_nodes() {
+    let h = start().await;
+    add_nodes(&h, &["a1", "a2", "a3"], json!({"topology.kubernetes.io/zone": "a"})).await;
+    add_nodes(&h, &["b1", "b2"], json!({"topology.kubernetes.io/zone": "b"})).await;
+    keep_alive_only(&h, &["b1", "b2"]).await;
+    let counts = evictions_over_time(&h).await;
+    assert!(counts[0] < 3 && counts[2] == 3, "{counts:?}");
+}
+
+#[tokio::test]
+async fn evictions_stop_in_a_small_zone_that_has_lost_most_of_its_nodes() {
+    let h = start().await;
+    add_nodes(&h, &["w1", "w2", "w3", "w4", "w5"], json!({})).await;
+    keep_alive_only(&h, &["w4", "w5"]).await;
+    // The first node may be evicted before the others are found to be silent.
+    assert!(evictions_over_time(&h).await[2] <= 1);
+}
+
+#[tokio::test]
+async fn excluded_nodes_do_not_count_but_are_evicted() {
+    let h = start().await;
+    add_nodes(&h, &["e1", "e2", "e3"], json!({"node.kubernetes.io/exclude-disruption": ""})).await;
+    add_nodes(&h, &["w1"], json!({})).await;
+    keep_alive_only(&h, &["w1"]).await;
+    assert_eq!(evictions_over_time(&h).await[2], 3);
+}
+
+#[tokio::test]
+async fn a_new_node_gets_the_beta_labels_the_ttl_and_an_event() {
+    let h = Harness::with_config(&[CONTROLLER, "ttl-controller"], Config { node_monitor_grace: GRACE, ..Config::default() }).await;
+    h.create::<Node>(json!({"metadata": {"name": "w1", "labels": {"kubernetes.io/os": "linux"}}})).await;
+    h.wait_for::<Node>("w1", |node| json!(node.metadata.labels)["beta.kubernetes.io/os"] == "linux").await;
+    h.wait_for::<Node>("w1", |node| json!(node.metadata.annotations)["node.alpha.kubernetes.io/ttl"] == "0").await;
+    h.wait_event("RegisteredNode").await;
+}

@@ -1,10 +1,11 @@
-//! The conditions and taints that a node should have. Pure.
+//! The conditions, taints and labels that a node should have. Pure.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
 
 use crate::node::taints;
 
@@ -114,16 +115,15 @@ pub(super) fn is_evicting(node: &Node) -> bool {
     taints(node).iter().any(is_readiness_eviction_taint)
 }
 
-fn is_readiness_eviction_taint(taint: &Taint) -> bool {
+pub(in crate::node) fn is_readiness_eviction_taint(taint: &Taint) -> bool {
     taint.effect == "NoExecute" && [NOT_READY, UNREACHABLE].contains(&taint.key.as_str())
 }
 
-/// The minimum time between the evictions of two nodes; `None` stops evictions. If most nodes are unready, a partition is more likely.
-/// The numbers are upstream's defaults of `--node-eviction-rate`, `--unhealthy-zone-threshold`, `--large-cluster-size-threshold` and
-/// `--secondary-node-eviction-rate`, with all nodes in one zone.
-pub(super) fn eviction_interval(not_ready: usize, nodes: usize) -> Option<Duration> {
-    let is_unhealthy = not_ready > 2 && not_ready * 100 >= nodes * 55;
-    (!is_unhealthy || nodes > 50).then(|| Duration::from_secs(if is_unhealthy { 100 } else { 10 }))
+/// The deprecated labels of the OS and architecture that are missing or wrong. Old manifests still select by them.
+pub(super) fn outdated_labels(node: &Node) -> BTreeMap<String, &String> {
+    let stable =
+        ["kubernetes.io/os", "kubernetes.io/arch"].into_iter().filter_map(|key| Some((format!("beta.{key}"), node.labels().get(key)?)));
+    stable.filter(|(beta, value)| node.labels().get(beta) != Some(*value)).collect()
 }
 
 #[cfg(test)]
@@ -178,14 +178,5 @@ mod tests {
         assert_eq!(memory.reason.as_deref(), Some("NodeStatusNeverUpdated"));
         node.status.as_mut().unwrap().conditions = Some(conditions);
         assert_eq!(unknown_conditions(&node, at(60)), None);
-    }
-
-    #[test]
-    fn evictions_slow_down_or_stop_where_most_nodes_are_not_ready() {
-        for (not_ready, nodes, seconds) in
-            [(1, 2, Some(10)), (2, 3, Some(10)), (5, 10, Some(10)), (3, 4, None), (28, 50, None), (50, 51, Some(100))]
-        {
-            assert_eq!(eviction_interval(not_ready, nodes), seconds.map(Duration::from_secs), "{not_ready} of {nodes}");
-        }
     }
 }
