@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tricorn_client::{Key, Kind, Objects, volumes};
 
 use super::is_bound;
-use crate::cache::{Assumption, Cache, NodeInfo, Storage};
+use crate::cache::{Assumption, Cache, NodeInfo, Storage, version_of};
 use crate::framework::Reservation;
 
 /// How many times a write is tried while other clients keep changing the object.
@@ -111,10 +111,6 @@ impl Reservation for VolumeReservation {
     fn unreserve(&self, cache: &mut Cache) {
         self.bindings.iter().for_each(|binding| cache.storage.assumed.release(&binding.claim));
     }
-}
-
-fn version_of(object: &impl Resource) -> u64 {
-    object.meta().resource_version.as_deref().and_then(|version| version.parse().ok()).unwrap_or(0)
 }
 
 fn selected_node(claim: &PersistentVolumeClaim) -> Option<&str> {
