@@ -8,10 +8,10 @@ use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tricorn_client::pod_resources::{Resources, pod_requests};
+use tricorn_client::pod_resources::{Resources, is_extended, pod_requests};
 
 use super::observed::{Observed, Waiting};
-use super::resources::{is_extended, milli, pod_level, pod_limit, whole};
+use super::resources::{milli, pod_level, pod_limit, whole};
 use super::spec::{self, PodContainer, Role};
 
 /// A request and a limit. Zero stands for none.

@@ -116,11 +116,6 @@ pub fn is_critical(pod: &Pod) -> bool {
     crate::sources::is_static(pod) || priority(pod) >= CRITICAL_PRIORITY
 }
 
-/// Whether a resource is one that Kubernetes does not define, such as `example.com/gpu`.
-pub fn is_extended(name: &str) -> bool {
-    name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

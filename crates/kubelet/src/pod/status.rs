@@ -99,12 +99,16 @@ pub fn status(input: Input<'_>) -> PodStatus {
     status
 }
 
-/// The pod with the kubelet's `status`, and the conditions that others have set, such as its readiness gates.
+/// The pod with the kubelet's `status`, and what others have set: conditions such as its readiness gates, and the names of its claims.
 pub fn merged(pod: &Pod, status: &PodStatus) -> Pod {
     let in_api = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let others = in_api.filter(|one| !conditions::is_owned(&one.type_) && conditions::find(status, &one.type_).is_none());
     let mut merged = status.clone();
     merged.conditions.get_or_insert_default().extend(others.cloned());
+    if let Some(in_api) = &pod.status {
+        merged.resource_claim_statuses.clone_from(&in_api.resource_claim_statuses);
+        merged.extended_resource_claim_status.clone_from(&in_api.extended_resource_claim_status);
+    }
     Pod { metadata: pod.metadata.clone(), spec: pod.spec.clone(), status: Some(merged) }
 }
 

@@ -1,10 +1,9 @@
 //! Whether a pod's requests fit into what is left.
 
 use k8s_openapi::api::core::v1::Pod;
-use tricorn_client::pod_resources::pod_requests;
+use tricorn_client::pod_resources::{is_extended, pod_requests};
 
 use super::{Amounts, claims};
-use crate::pod::resources::is_extended;
 
 /// The order in which upstream checks resources, and so the one that a rejection names. All others follow.
 const ORDER: [&str; 4] = ["pods", "cpu", "memory", "ephemeral-storage"];

@@ -7,13 +7,14 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{Api, ObjectMeta};
 use tricorn_client::EventKind::Warning;
+use tricorn_client::pod_resources::is_extended;
 
 use super::admission::{self, Decision, Inputs, UNEXPECTED_ERROR};
 use super::ledger::{Entry, Ledger};
 use super::{Allocation, ResourceManager, wake};
 use crate::context::Context;
 use crate::pod::observed::Waiting;
-use crate::pod::resources::{is_extended, whole};
+use crate::pod::resources::whole;
 use crate::pod::spec;
 use crate::pod::worker::Termination;
 use crate::sources::is_static;

@@ -100,12 +100,14 @@ async fn an_extended_resource_from_a_claim_is_not_asked_of_the_node() {
     let _registered = driver.register(&context, "dra.sock");
     let resource = "deviceclass.resource.kubernetes.io/gpu";
     let mappings = json!([{"containerName": "with", "resourceName": resource, "requestName": "r"}]);
-    let pod = serde_json::from_value(json!({
+    let pod: Pod = serde_json::from_value(json!({
         "metadata": {"name": "a", "namespace": "default", "uid": "a"},
         "spec": {"containers": [{"name": "with", "resources": {"requests": {resource: "1"}}}, {"name": "without"}]},
         "status": {"extendedResourceClaimStatus": {"resourceClaimName": "gpu", "requestMappings": mappings}},
     }))
     .unwrap();
+    // As it comes back from a checkpoint.
+    let pod = crate::pod::status::merged(&pod, &Default::default());
     assert!(!fit::requests(&pod).contains_key(resource));
     assert_eq!(devices(&context, &pod).await, [CDI_DEVICE, ""]);
 }

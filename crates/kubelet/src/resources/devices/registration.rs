@@ -14,13 +14,13 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
+use tricorn_client::pod_resources::is_extended;
 use tricorn_proto::device_plugin::registration_server::{Registration, RegistrationServer};
 use tricorn_proto::device_plugin::{Empty, RegisterRequest};
 
 use super::headers;
 use super::plugin::Plugin;
 use crate::context::Context;
-use crate::pod::resources::is_extended;
 
 pub(super) const SOCKET_NAME: &str = "kubelet.sock";
 const API_VERSION: &str = "v1beta1";
