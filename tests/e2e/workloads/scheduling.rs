@@ -1,5 +1,7 @@
 //! The scheduler in a server: its writes to claims and volumes under its own identity, its configuration file, and an extender.
 
+mod devices;
+
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
