@@ -166,7 +166,9 @@ impl Claims {
 
     /// Records that a pod has given up waiting for the binding conditions of the claim's current allocation.
     pub(crate) fn mark_stalled(&mut self, claim: Key) {
-        self.stalled.insert(claim);
+        if self.store.get(&claim).is_some() {
+            self.stalled.insert(claim);
+        }
     }
 
     pub(crate) fn is_stalled(&self, claim: &ResourceClaim) -> bool {
