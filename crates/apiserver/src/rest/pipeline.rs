@@ -113,9 +113,7 @@ impl WritePipeline {
 
     /// Creates an object. `value` is in the internal version, has been pruned and has passed [`checks::complete_from_url`].
     pub(crate) async fn create_object(&self, write: Write<'_>, mut value: Value) -> Result<Arc<Object>, Status> {
-        if object_meta::text(&value, "resourceVersion").parse::<u64>().is_ok_and(|version| version != 0) {
-            return Err(Status::bad_request("resourceVersion should not be set on objects to be created"));
-        }
+        let had_version = object_meta::text(&value, "resourceVersion").parse::<u64>().is_ok_and(|version| version != 0);
         object_meta::wipe(&mut value);
         let name = object_meta::text(&value, "name").to_owned();
         let mut value = self.mutate(Write { target: Target { name: &name, ..write.target }, ..write }, None, value).await?;
@@ -129,12 +127,13 @@ impl WritePipeline {
             if write.target.handler.is("", "limitranges") && object_meta::text(&value, "name").is_empty() {
                 value["metadata"]["name"] = value["metadata"]["uid"].clone();
             }
-            return self.create_named(write, value).await;
+            return self.create_named(write, value, had_version).await;
         }
-        with_generated_name(&base, &value, |named| self.create_named(write, named)).await
+        with_generated_name(&base, &value, |named| self.create_named(write, named, had_version)).await
     }
 
-    fn create_named<'a>(&'a self, write: Write<'a>, mut value: Value) -> BoxFuture<'a, Result<Arc<Object>, Status>> {
+    /// If the client sent a `resourceVersion`, the object is refused only after validation and admission, whose errors come first upstream.
+    fn create_named<'a>(&'a self, write: Write<'a>, mut value: Value, had_version: bool) -> BoxFuture<'a, Result<Arc<Object>, Status>> {
         Box::pin(async move {
             let handler = write.target.handler;
             handler.prepare_for_create(&mut value);
@@ -147,7 +146,10 @@ impl WritePipeline {
             let write = Write { target: Target { name: &name, ..write.target }, ..write };
             let mut held = HeldAllocations::default();
             let created = async {
-                let finished = self.validate(write, None, value, &mut held).await;
+                let finished = match self.validate(write, None, value, &mut held).await {
+                    Ok(_) if had_version => Err(Status::bad_request("resourceVersion should not be set on objects to be created")),
+                    finished => finished,
+                };
                 let mut request = self.allocator.release_on_error(finished, &mut held).await?;
                 request.object = Some(handler.internal_to_storage(request.object.take().unwrap_or_default()).await?);
                 let mut write = write;

@@ -115,6 +115,7 @@ async fn a_uid_precondition_fails_for_a_missing_object() {
     assert_eq!(api.put(lease, &versioned).await.0, 201);
     let (code, err) = api.post(MAPS, &versioned).await;
     assert_eq!((code, err["message"].as_str()), (400, Some("resourceVersion should not be set on objects to be created")));
+    assert_eq!(api.post(MAPS, &json!({"metadata": {"name": "A", "resourceVersion": "1"}})).await.0, 422);
     api.stop().await;
 }
 
