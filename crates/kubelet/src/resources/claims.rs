@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceHealth, ResourceStatus};
 use tokio_util::sync::CancellationToken;
-use tricorn_client::resource_claims;
+use tricorn_client::resource_claims::{self, ClaimRef};
 use tricorn_proto::cri;
 
 use self::plugins::Plugins;
@@ -56,10 +56,12 @@ pub(super) fn provides(pod: &Pod, resource: &str) -> bool {
     claims.flat_map(|claim| &claim.request_mappings).any(|mapping| mapping.resource_name == resource)
 }
 
-/// Whether the container gets devices from a claim.
+/// Whether the container gets devices from a claim, or will once its claim has been generated.
 pub(crate) fn has_devices(pod: &Pod, container: &Container) -> bool {
-    let named = container.resources.as_ref().and_then(|resources| resources.claims.as_ref());
-    named.is_some_and(|claims| !claims.is_empty()) || !usages(pod, container).is_empty()
+    let is_pending = |entry| resource_claims::resolve(pod, entry) == ClaimRef::Pending;
+    let mut named = container.resources.iter().flat_map(|resources| resources.claims.iter().flatten());
+    named.any(|used| resource_claims::entries(pod).iter().filter(|entry| entry.name == used.name).any(is_pending))
+        || !usages(pod, container).is_empty()
 }
 
 fn usages<'a>(pod: &'a Pod, container: &'a Container) -> Vec<Usage<'a>> {

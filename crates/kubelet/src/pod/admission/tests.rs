@@ -100,3 +100,10 @@ fn only_a_container_with_devices_from_a_claim_needs_cdi() {
         assert_eq!(check_pod(&pod, node.handler(""), node).is_ok(), is_admitted, "{claims}");
     }
 }
+
+#[test]
+fn a_claim_that_is_not_needed_needs_no_cdi() {
+    let spec = json!({"resourceClaims": [{"name": "e"}], "containers": [{"name": "c", "resources": {"claims": [{"name": "e"}]}}]});
+    let pod = serde_json::from_value(json!({"spec": spec, "status": {"resourceClaimStatuses": [{"name": "e"}]}})).unwrap();
+    assert_eq!(check_pod(&pod, RuntimeHandlerFeatures::default(), &NodeFeatures::default()), Ok(()));
+}
