@@ -135,12 +135,18 @@ impl Metrics {
         running
     }
 
-    /// Records the use of a deprecated API. None of those has a removal release.
+    /// Records the use of a deprecated API.
     pub(crate) fn deprecated(&self, handler: &ResourceHandler, subresource: &str) {
         let (group, resource, version) = (handler.group.as_str(), handler.plural.as_str(), handler.version.as_str());
         if subresource.is_empty() || handler.has_subresource(subresource) {
-            let labels =
-                [("group", group), ("removed_release", ""), ("resource", resource), ("subresource", subresource), ("version", version)];
+            let removed = handler.removed_release().unwrap_or_default();
+            let labels = [
+                ("group", group),
+                ("removed_release", &*removed),
+                ("resource", resource),
+                ("subresource", subresource),
+                ("version", version),
+            ];
             self.deprecated.get_or_create(&labels.map(|(name, value)| (name, value.to_owned()))).set(1);
         }
     }

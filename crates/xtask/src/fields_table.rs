@@ -55,7 +55,9 @@ pub fn table<'a>(modules: &Path, names: impl Iterator<Item = &'a str>) -> Result
         let dir = modules.join(package.trim_start_matches("io.k8s.").replace('.', "/"));
         for file in std::fs::read_dir(&dir).with_context(|| format!("read {}", dir.display()))? {
             let file = file?;
-            if file.file_name().to_string_lossy().starts_with("types") && file.path().is_file() {
+            if ["types", "group_version.go"].iter().any(|name| file.file_name().to_string_lossy().starts_with(name))
+                && file.path().is_file()
+            {
                 types.read(package, &std::fs::read_to_string(file.path())?);
             }
         }

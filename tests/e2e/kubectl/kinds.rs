@@ -122,7 +122,7 @@ const EXPECTED_OUTPUT: &[(u32, &str, Words<'_>, Words<'_>)] = &[
     (
         20,
         "customresourcedefinition widgets.{ns}.example.com",
-        &["NAME CREATED AT widgets.{ns}.example.com 20"],
+        &["NAME SCOPE VERSIONS CREATED AT widgets.{ns}.example.com Namespaced v1(storage) 20"],
         &["Kind: Widget", "Type: Established"],
     ),
     (20, "wd shown", &["NAME SIZE shown 3"], &["Kind: Widget", "Size: 3"]),

@@ -8,9 +8,15 @@ use std::collections::HashSet;
 use tricorn_schema::kinds;
 
 /// Deprecated built-in resources: group, version, plural and warning.
-const DEPRECATED: [(&str, &str, &str, &str); 2] = [
+const DEPRECATED: [(&str, &str, &str, &str); 3] = [
     ("", "v1", "componentstatuses", "v1 ComponentStatus is deprecated in v1.19+"),
     ("", "v1", "endpoints", "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"),
+    (
+        "certificates.k8s.io",
+        "v1beta1",
+        "clustertrustbundles",
+        "certificates.k8s.io/v1beta1 ClusterTrustBundle is deprecated in v1.37+, unavailable in v1.40+; use certificates.k8s.io/v1 ClusterTrustBundle",
+    ),
 ];
 
 impl ResourceHandler {
@@ -22,6 +28,12 @@ impl ResourceHandler {
         let this = (self.group.as_str(), self.version.as_str(), self.plural.as_str());
         let found = DEPRECATED.iter().find(|(group, version, plural, _)| (*group, *version, *plural) == this);
         found.map(|(.., text)| (*text).to_owned())
+    }
+
+    /// The release that no longer serves this deprecated built-in version, such as `1.40`.
+    pub(crate) fn removed_release(&self) -> Option<String> {
+        let warning = self.deprecation().filter(|_| self.is_builtin())?;
+        Some(warning.split_once("unavailable in v")?.1.split_once('+')?.0.to_owned())
     }
 
     /// Adds the warnings that depend on a new object as it was sent, before preparation changes it.

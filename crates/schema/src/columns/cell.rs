@@ -23,6 +23,8 @@ pub(super) enum Cell {
     ValueOrNone(&'static str),
     /// The boolean at a path, or false.
     Bool(&'static str),
+    /// Whether the status has a true condition of this type.
+    Condition(&'static str),
     /// How many entries the list or map at a path has.
     Count(&'static str),
     /// A computed integer.
@@ -71,7 +73,7 @@ impl Column {
             Cell::Name => ("string", "name"),
             Cell::Created => ("date", ""),
             Cell::Int(_) | Cell::Count(_) | Cell::Number(_) => ("integer", ""),
-            Cell::Bool(_) => ("boolean", ""),
+            Cell::Bool(_) | Cell::Condition(_) => ("boolean", ""),
             _ => ("string", ""),
         };
         let (declared_type, format, text) = (self.declared_type.unwrap_or(of_cells), self.format.unwrap_or(format), texts(self.name));
@@ -89,6 +91,7 @@ impl Column {
             Cell::Int(path) => Value::from(get(object, path).and_then(Value::as_i64).unwrap_or(0)),
             Cell::ValueOrNone(path) => get(object, path).filter(|value| !value.is_null()).cloned().unwrap_or_else(|| NONE.into()),
             Cell::Bool(path) => Value::from(get(object, path).and_then(Value::as_bool).unwrap_or(false)),
+            Cell::Condition(name) => Value::from(last_true_condition(object, &[name]).is_some()),
             Cell::Count(path) => Value::from(match get(object, path) {
                 Some(Value::Array(items)) => items.len(),
                 Some(Value::Object(entries)) => entries.len(),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use tricorn_meta::json::{get, list, strings, text};
 
-use super::cell::{Cell, Column, age_at, col, last_true_condition};
+use super::cell::{Cell, Column, age_at, col, last_true_condition, wide};
 
 pub(super) fn columns(group: &str, kind: &str) -> Option<&'static [Column]> {
     Some(match (group, kind) {
@@ -133,10 +133,33 @@ pub(super) fn columns(group: &str, kind: &str) -> Option<&'static [Column]> {
                 ]
             }
         }
+        ("apiextensions.k8s.io", "CustomResourceDefinition") => CRD,
         ("resource.k8s.io", "DeviceTaintRule") => DEVICE_TAINT_RULE,
         ("storagemigration.k8s.io", "StorageVersionMigration") => MIGRATION,
         _ => return None,
     })
+}
+
+const CRD: &[Column] = &[
+    col("Name", Cell::Name),
+    col("Scope", Cell::TextOrEmpty("spec.scope")),
+    col("Versions", Cell::Computed(|o, _| served_versions(o))),
+    col("Created At", Cell::Created),
+    wide("Group", Cell::TextOrEmpty("spec.group")),
+    wide("Kind", Cell::TextOrEmpty("spec.names.kind")),
+    wide(
+        "ShortNames",
+        Cell::Computed(|o, _| list(o, "spec.names.shortNames").iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",")),
+    ),
+    wide("Established", Cell::Condition("Established")),
+];
+
+fn served_versions(crd: &Value) -> String {
+    let served = list(crd, "spec.versions").iter().filter(|version| version["served"] == true);
+    let mut names: Vec<String> =
+        served.map(|version| format!("{}{}", text(version, "name"), if version["storage"] == true { "(storage)" } else { "" })).collect();
+    names.sort();
+    names.join(",")
 }
 
 const DEVICE_TAINT_RULE: &[Column] = &[

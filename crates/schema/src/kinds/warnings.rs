@@ -85,7 +85,7 @@ pub fn warnings(group: &str, kind: &str, new: &Value, old: Option<&Value>) -> Ve
         }
         ("apiextensions.k8s.io", _) => {
             let versions = object.at("spec.versions");
-            versions.items().for_each(|version| formats::warn_unknown(version.at("schema.openAPIV3Schema").value, &mut warnings));
+            versions.items().for_each(|version| formats::warn_schema(version.at("schema.openAPIV3Schema").value, &mut warnings));
         }
         // Upstream formats deprecated node labels differently for each of these three kinds.
         ("node.k8s.io", "RuntimeClass") => {
