@@ -79,11 +79,9 @@ pub fn validate_create(group: &str, kind: &str, namespaced: bool, object: &Value
     errors
 }
 
-/// Validates a Scale. Its labels and annotations are checked, though they are not stored.
+/// Validates a Scale. Its metadata is not stored, and so is not checked.
 pub fn validate_scale(scale: &Value) -> Vec<FieldError> {
-    let (metadata, mut errors) = (Field::root(scale).get("metadata"), ErrorList::new());
-    metadata::validate_labels(&metadata.get("labels"), &mut errors);
-    metadata::validate_annotations(&metadata.get("annotations"), &mut errors);
+    let mut errors = ErrorList::new();
     Field::root(scale).at("spec.replicas").check_non_negative(&mut errors);
     errors
 }

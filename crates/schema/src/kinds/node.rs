@@ -1,5 +1,6 @@
 //! Validation and preparation of Nodes.
 
+use std::cmp::Ordering;
 use std::collections::HashSet;
 
 use serde_json::{Value, json};
@@ -84,4 +85,27 @@ pub(super) fn validate_status(object: &Field<'_>, errors: &mut ErrorList) {
             address.duplicate(errors);
         }
     }
+    validate_declared_features(&object.at("status.declaredFeatures"), errors);
 }
+
+/// The list must be sorted and without duplicates.
+fn validate_declared_features(list: &Field<'_>, errors: &mut ErrorList) {
+    let is_word = |word: &str| word.starts_with(|c: char| c.is_ascii_alphabetic()) && word.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    for feature in list.items() {
+        let name = feature.text();
+        if name.len() > names::MAX_DNS_SUBDOMAIN_BYTES {
+            feature.invalid(format!("invalid feature name: must be no more than {} characters", names::MAX_DNS_SUBDOMAIN_BYTES), errors);
+        } else if !name.starts_with(|c: char| c.is_ascii_uppercase()) || !name.split('/').all(is_word) {
+            feature.invalid(format!("invalid feature name {name:?}: {FEATURE_NAME}"), errors);
+        }
+    }
+    for (previous, feature) in list.items().zip(list.items().skip(1)) {
+        match previous.text().cmp(feature.text()) {
+            Ordering::Less => {}
+            Ordering::Equal => feature.duplicate(errors),
+            Ordering::Greater => feature.invalid("list must be sorted alphabetically", errors),
+        }
+    }
+}
+
+const FEATURE_NAME: &str = "must start with an UpperCamelCase segment, with subsequent segments separated by '/' (e.g., MyFeature or MyFeature/mySubFeature), and contain only alphanumeric characters and slashes";

@@ -125,7 +125,9 @@ const DRIVER_MAX_BYTES: usize = 63;
 
 /// Validates the name of a CSI driver.
 pub(super) fn validate_driver_name(field: &Field<'_>, errors: &mut ErrorList) {
-    field.require(errors);
+    if !field.require(errors) {
+        return;
+    }
     field.check_max_bytes(DRIVER_MAX_BYTES, errors);
     let problem = names::dns1123_subdomain(&field.text().to_lowercase());
     problem.into_iter().for_each(|problem| field.invalid_with_value(field.text(), problem, errors));

@@ -302,3 +302,17 @@ fn device_taint_keeps_its_time_added() {
     let new = dated(json!([{"key": "b"}, {"key": "a"}, {"key": "c", "timeAdded": reported}]), &old, current);
     assert_eq!([0, 1, 2].map(|nth| &new["spec"]["devices"][0]["taints"][nth]["timeAdded"]), [current, first, reported]);
 }
+
+#[test]
+fn declared_features_are_sorted_names() {
+    let declared = |names: &[&str]| json!({"status": {"declaredFeatures": names}});
+    Fixture::new("", "Node", false, json!({})).check_updates(
+        Some("status"),
+        &[
+            (json!({}), declared(&["A", "B/c1"]), ""),
+            (json!({}), declared(&["a"]), "status.declaredFeatures[0]: Invalid value: \"a\": invalid feature name"),
+            (json!({}), declared(&["A", "A"]), "status.declaredFeatures[1]: Duplicate value"),
+            (json!({}), declared(&["B", "A"]), "status.declaredFeatures[1]: Invalid value: \"A\": list must be sorted"),
+        ],
+    );
+}
