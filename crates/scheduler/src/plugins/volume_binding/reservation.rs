@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, try_join_all};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kube::{Resource, ResourceExt};
+use kube::ResourceExt;
 use serde_json::{Value, json};
 use tricorn_client::{Key, Kind, Objects, volumes};
 
