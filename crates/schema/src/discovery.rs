@@ -155,7 +155,7 @@ mod tests {
         let names: Vec<&str> = groups["groups"].as_array().into_iter().flatten().filter_map(|group| group["name"].as_str()).collect();
         let first =
             ["apiregistration.k8s.io", "apps", "events.k8s.io", "authentication.k8s.io", "authorization.k8s.io", "autoscaling", "batch"];
-        let last = ["discovery.k8s.io", "flowcontrol.apiserver.k8s.io", "resource.k8s.io"];
+        let last = ["discovery.k8s.io", "flowcontrol.apiserver.k8s.io", "resource.k8s.io", "storagemigration.k8s.io"];
         assert!(names.starts_with(&first) && names.ends_with(&last), "{names:?}");
         let scaling = groups["groups"].as_array().into_iter().flatten().find(|group| group["name"] == "autoscaling");
         assert_eq!(scaling.map(|group| &group["preferredVersion"]["version"]), Some(&json!("v2")));

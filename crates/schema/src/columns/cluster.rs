@@ -172,7 +172,7 @@ const DEVICE_TAINT_RULE: &[Column] = &[
 ];
 
 const MIGRATION: &[Column] = &[
-    col("Name", Cell::Name).format(""),
+    col("Name", Cell::Name),
     col("Resource", Cell::Computed(|o, _| migrated_resource(o))),
     col("Status", Cell::Computed(|o, _| last_true_condition(o, &["Running", "Failed", "Succeeded"]).unwrap_or("Unknown").to_owned())),
 ];

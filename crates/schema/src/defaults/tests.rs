@@ -26,7 +26,7 @@ fn deployment_defaults() {
 #[test]
 fn a_stateful_set_keeps_the_strategy_that_it_names() {
     for (given, expected) in [
-        (json!({}), json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 0}})),
+        (json!({}), json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 0, "maxUnavailable": 1}})),
         (json!({"type": "RollingUpdate"}), json!({"type": "RollingUpdate"})),
         (
             json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 2}}),

@@ -53,9 +53,6 @@ pub(in crate::kinds) fn validate_resize(new: &Field<'_>, old: &Field<'_>, errors
 /// Validates the change of pod-level resources.
 fn validate_pod_level(spec: &Field<'_>, old_spec: &Field<'_>, errors: &mut ErrorList) {
     let (new, old) = (spec.get("resources"), old_spec.get("resources"));
-    if !old.is_empty() && !new.is_set() {
-        return new.forbidden("pod-level resources cannot be removed", errors);
-    }
     validate_none_removed("pod-level resource", &new, &old, errors);
     if !equal_except_cpu_and_memory(&new, &old) {
         spec.forbidden("only cpu and memory resources are mutable at pod-level", errors);

@@ -11,7 +11,7 @@ fn metadata_validation() {
         (json!({"metadata": {"finalizers": ["x"]}}), "metadata.finalizers[0]: Invalid value: \"x\": name is neither a standard finalizer name nor is it fully qualified"),
         (json!({"metadata": {"finalizers": ["a b/c"]}}), "metadata.finalizers: Invalid value: \"a b/c\": prefix part"),
         (json!({"metadata": {"finalizers": ["orphan", "foregroundDeletion"]}}), "metadata.finalizers: Invalid value: [\"orphan\",\"foregroundDeletion\"]: finalizer orphan and foregroundDeletion cannot be both set"),
-        (owner(json!({"uid": null})), "metadata.ownerReferences[0].uid: Invalid value: \"\": must not be empty"),
+        (owner(json!({"uid": null})), "metadata.ownerReferences[0].uid: Required value: must not be empty"),
         (owner(json!({"kind": "Event"})), "metadata.ownerReferences[0]: Invalid value: "),
     ]);
     Fixture::new("example.com", "Toy", true, json!({})).accepts(&[json!({"metadata": {"finalizers": ["x"]}})]);

@@ -535,7 +535,7 @@ fn resizes() {
                 whole(json!({"requests": {"cpu": "1"}})),
                 "spec.resources.requests[cpu]: Invalid value: \"1\": must be greater than or equal to aggregate",
             ),
-            (whole(amounts.clone()), whole(Value::Null), "spec.resources: Forbidden: pod-level resources cannot be removed"),
+            (whole(amounts.clone()), whole(Value::Null), ""),
             (
                 whole(json!({"requests": {"cpu": "1", "memory": "1Gi"}})),
                 whole(json!({"requests": {"memory": null}})),

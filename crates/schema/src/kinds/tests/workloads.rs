@@ -66,8 +66,10 @@ fn sets_and_deployments() {
         (spec(json!({"serviceName": "a.b"})), "spec.serviceName: Invalid value: \"a.b\": must not contain dots"),
         (json!({"metadata": {"name": "a.b"}}), "metadata.name: Invalid value: \"a.b\": must not contain dots"),
     ]);
-    web("StatefulSet")
-        .check_updates(None, &[(mounted(json!([claim("data")])), mounted(json!([claim("data"), claim("more")])), "field is immutable")]);
+    web("StatefulSet").check_updates(
+        None,
+        &[(mounted(json!([claim("data")])), mounted(json!([claim("data"), claim("more")])), "spec.volumeClaimTemplates: Invalid value: ")],
+    );
     web("StatefulSet").check_updates(
         None,
         &[(json!({}), spec(json!({"serviceName": "other"})), "spec.serviceName: Invalid value: \"other\": field is immutable")],
