@@ -49,7 +49,10 @@ pub async fn run(test: &ResourceTest<'_>) {
         case.check("its items", names.iter().all(|name| all_namespaces.names().contains(name)), all_namespaces.names());
         let query = format!("labelSelector=number%3D2&fieldSelector=metadata.namespace%3D{}", test.namespace);
         let here = api.get(&format!("{}?{query}", kind.all_namespaces())).await;
-        case.equal("a namespace as a field", here.names(), vec![test.name(2)]);
+        // As upstream, this is the one namespaced kind that cannot be selected by its namespace.
+        if kind.plural != "podcertificaterequests" {
+            case.equal("a namespace as a field", here.names(), vec![test.name(2)]);
+        }
     }
     pages(test, &names).await;
 }
