@@ -46,9 +46,9 @@ pub(crate) fn startup_checks(has_started: impl Fn(Part) -> bool) -> impl Iterato
     STARTUP_CHECKS.into_iter().map(move |(name, part)| (name, has_started(part)))
 }
 
-/// These have kube-apiserver's names, but pass while the process serves: a restart does not help a server that waits for a quorum.
+/// Unlike kube-apiserver's, these leave out the store and the startup: a restart does not help a server that waits for a quorum.
 fn live_checks() -> Vec<Check> {
-    [("ping", true), ("log", true), ("etcd", true)].into_iter().chain(startup_checks(|_| true)).collect()
+    vec![("ping", true), ("log", true)]
 }
 
 /// Whether the path is a health endpoint or a check below one.

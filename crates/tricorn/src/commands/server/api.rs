@@ -64,7 +64,7 @@ pub struct Flags {
     /// Probability, up to 0.02, that an HTTP/2 request gets a GOAWAY, so that clients reconnect and a load balancer can spread them
     #[arg(long, env = "TRICORN_GOAWAY_CHANCE", value_name = "CHANCE", default_value_t = 0.0, value_parser = probability)]
     goaway_chance: f64,
-    /// Beta API versions to serve, such as certificates.k8s.io/v1beta1=true for ClusterTrustBundles. Must be the same on all servers
+    /// Beta API versions to serve, such as certificates.k8s.io/v1beta1=true. Must be the same on all servers
     #[arg(long, env = "TRICORN_RUNTIME_CONFIG", value_name = "VERSION=BOOL,...")]
     runtime_config: Option<RuntimeConfig>,
     /// Admission plugins to run besides the default ones, such as AlwaysPullImages. Must be the same on all servers
