@@ -41,12 +41,12 @@ fn set(name: &str) -> ReplicaSet {
     };
     ReplicaSet {
         metadata: ObjectMeta { name: Some(name.to_owned()), ..Default::default() },
-        spec: Some(ReplicaSetSpec {
+        spec: ReplicaSetSpec {
             replicas: Some(0),
             selector: LabelSelector { match_labels: Some(labels), ..Default::default() },
             template: Some(template),
             ..Default::default()
-        }),
+        },
         ..Default::default()
     }
 }
@@ -90,7 +90,7 @@ async fn scale(api: &ApiClient, set: &str, version: i64, replicas: i64) -> Resul
 /// A ReplicaSet's resourceVersion and desired replicas.
 async fn wanted(api: &ApiClient, set: &str) -> Result<(i64, i64), Failure> {
     let found = as_read(within(api.of::<ReplicaSet>().get(set)).await)?;
-    Ok((version(&found), found.spec.and_then(|spec| spec.replicas).unwrap_or(0).into()))
+    Ok((version(&found), found.spec.replicas.unwrap_or(0).into()))
 }
 
 #[async_trait]
