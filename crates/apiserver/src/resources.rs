@@ -130,7 +130,10 @@ mod tests {
         let (code, pod) = api.patch(&path, &json!({"spec": {"hostname": "h", "resources": {"limits": {"cpu": "4"}}}})).await;
         assert_eq!((code, &pod["spec"]["hostname"], &pod["metadata"]["generation"]), (200, &Value::Null, &json!(2)), "{pod}");
         assert_eq!(pod["spec"]["resources"], json!({"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"cpu": "4", "memory": "1Gi"}}));
-        let (code, err) = api.patch(&path, &json!({"spec": {"resources": null}})).await;
+        // A client that does not know the field drops it.
+        let (code, kept) = api.patch(&path, &json!({"spec": {"resources": null}})).await;
+        assert_eq!((code, &kept["spec"]["resources"]), (200, &pod["spec"]["resources"]), "{kept}");
+        let (code, err) = api.patch(&path, &json!({"spec": {"resources": {"limits": {"cpu": null}}}})).await;
         assert_eq!(code, 422, "{err}");
         api.stop().await;
     }

@@ -451,7 +451,7 @@ mod tests {
         assert_eq!(["metadata.name", "metadata.namespace"].map(|field| custom[0].selects_by(field)), [true, false]);
         let all = HandlerTable::builtin(&RuntimeConfig::default()).with_custom(custom);
         let groups: Vec<_> = all.groups().into_iter().map(|(group, _)| group).collect();
-        assert!(groups.ends_with(&["resource.k8s.io", "air.example", "sea.example"]), "{groups:?}");
+        assert!(groups.ends_with(&["storagemigration.k8s.io", "air.example", "sea.example"]), "{groups:?}");
     }
 
     #[test]

@@ -8,14 +8,14 @@ use crate::rest::options::WriteParameters;
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::sync::Arc;
-use tricorn_meta::Status;
+use tricorn_meta::{Status, gvk};
 use tricorn_patch::{VersionConverter, VersionedSchema, WriteContext, apply, reset_custom_fields, reset_fields, track_update};
-use tricorn_schema::SchemaNode;
+use tricorn_schema::{SchemaNode, catalog};
 
 /// The limit on webhook calls for the field ownership of one write. Each version that has a field manager takes up to five.
 const MAX_OWNERSHIP_CONVERSIONS: usize = 64;
 
-/// The versions of a handler's resource. For custom resources they include unserved ones, whose managers still own their fields.
+/// The versions of a handler's resource. They include unserved ones, whose managers still own their fields.
 struct ServedVersions<'a> {
     handler: &'a ResourceHandler,
     all: Arc<HandlerTable>,
@@ -45,7 +45,10 @@ impl VersionConverter for ServedVersions<'_> {
     fn node(&self, api_version: &str) -> Option<SchemaNode<'_>> {
         match self.handler.custom_kind() {
             Some(kind) => kind.node_in(api_version),
-            None => self.all.sibling(self.handler, api_version).map(ResourceHandler::node),
+            None => self.all.sibling(self.handler, api_version).map(ResourceHandler::node).or_else(|| {
+                let (group, version) = gvk::split_api_version(api_version);
+                catalog().resource(group, version, &self.handler.plural).filter(|_| group == self.handler.group)?.schema()
+            }),
         }
     }
 
