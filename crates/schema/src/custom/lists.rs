@@ -44,9 +44,9 @@ pub(super) fn validate_unique(schema: &Value, items: &[Value], old: Option<&Valu
     }
 }
 
-/// Returns a function that finds the old version of an item: the first item in `old` with the same identity.
+/// Returns a function that finds the old version of an item: the first item in `old` with the same keys. As upstream, only a map list has any.
 pub(super) fn old_item_finder<'a>(schema: &'a Value, old: Option<&'a Value>) -> impl Fn(&Value) -> Option<&'a Value> {
-    let before = old.and_then(Value::as_array).into_iter().flatten().rev();
+    let before = old.filter(|_| schema["x-kubernetes-list-type"] == "map").and_then(Value::as_array).into_iter().flatten().rev();
     let known: HashMap<Value, &Value> = before.filter_map(|item| Some((identity(schema, item)?, item))).collect();
     move |item| if known.is_empty() { None } else { known.get(&identity(schema, item)?).copied() }
 }

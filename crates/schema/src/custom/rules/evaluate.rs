@@ -7,8 +7,9 @@ use tricorn_cel::{Activation, Error, PER_CALL_LIMIT, RUNTIME_BUDGET, Schema, Val
 use tricorn_meta::field::{quote, truncate_to_bytes};
 use tricorn_meta::{FieldError, FieldErrorType, FieldPath};
 
-use super::ratcheting::{Correlation, old_item_finder};
+use super::ratcheting::Correlation;
 use super::{Expression, IN_COMBINATOR, OLD_SELF, OwnRules, Rule, Rules, SELF, written_rules};
+use crate::custom::lists::old_item_finder;
 use crate::validation::Field;
 
 /// The cost of about a millisecond of evaluation.

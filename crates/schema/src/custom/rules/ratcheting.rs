@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 
 use serde_json::Value;
 
-use crate::custom::lists;
+use crate::custom::lists::old_item_finder;
 
 /// A value of the new object and its counterpart in the old one. They are compared at most once, and only if a rule fails.
 pub(super) struct Correlation<'a> {
@@ -22,11 +22,6 @@ impl<'a> Correlation<'a> {
     pub fn is_unchanged(&self) -> bool {
         *self.is_unchanged.get_or_init(|| is_unchanged(self.schema, self.new, self.old))
     }
-}
-
-/// Returns a function that finds the old version of a list item. Only the items of a map list have one.
-pub(super) fn old_item_finder<'a>(schema: &'a Value, old: Option<&'a Value>) -> impl Fn(&Value) -> Option<&'a Value> {
-    lists::old_item_finder(schema, old.filter(|_| is_map_list(schema)))
 }
 
 fn is_map_list(schema: &Value) -> bool {

@@ -93,9 +93,10 @@ fn unchanged_invalid_values_are_ratcheted() {
         "parts": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"], "items": part},
         "plain": {"type": "array", "items": {"type": "integer", "maximum": 5}},
         "tags": {"type": "array", "x-kubernetes-list-type": "set"},
+        "sizes": {"type": "array", "x-kubernetes-list-type": "set", "items": {"maximum": 5}},
     }}}});
     let rules = SchemaValidator::new(&schema);
-    let old = json!({"spec": {"color": "blue", "parts": [{"name": "a", "size": 9}], "tags": ["x", "x"]}});
+    let old = json!({"spec": {"color": "blue", "parts": [{"name": "a", "size": 9}], "tags": ["x", "x"], "sizes": [9]}});
     for (spec, expected) in [
         (json!({"color": "blue", "n": 1}), Vec::new()),
         (json!({"color": "green"}), vec!["spec.color: Unsupported value: \"green\": supported values: \"red\""]),
@@ -105,6 +106,8 @@ fn unchanged_invalid_values_are_ratcheted() {
             vec!["spec.parts[0].size: Invalid value: 8: spec.parts[0].size in body should be less than or equal to 5"],
         ),
         (json!({"tags": ["y", "y"]}), Vec::new()),
+        (json!({"sizes": [9]}), Vec::new()),
+        (json!({"sizes": [9, 1]}), vec!["spec.sizes[0]: Invalid value: 9: spec.sizes[0] in body should be less than or equal to 5"]),
         (json!({"plain": [9]}), vec!["spec.plain[0]: Invalid value: 9: spec.plain[0] in body should be less than or equal to 5"]),
     ] {
         let (object, mut errors) = (json!({"spec": spec}), Vec::new());
