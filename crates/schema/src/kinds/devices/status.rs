@@ -44,7 +44,7 @@ pub(crate) fn validate_status(object: &Field<'_>, old_object: &Field<'_>, errors
     }
 }
 
-/// Removes the statuses of the devices that this update deallocates, which whoever deallocates need not know about.
+/// Removes the statuses of the devices that this update deallocates, which the writer need not know about.
 pub(crate) fn drop_deallocated_devices(claim: &mut Value, old: &Value) {
     let (before, now) = (allocated_ids(&Field::root(old)), allocated_ids(&Field::root(claim)));
     let Some(devices) = claim.pointer_mut("/status/devices").and_then(Value::as_array_mut) else { return };
