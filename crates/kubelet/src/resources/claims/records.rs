@@ -59,7 +59,7 @@ impl Record {
     }
 }
 
-/// The records by [`Record::key`]. Whoever changes one holds the lock of its claim.
+/// The records by [`Record::key`]. A record changes only under the lock of its claim.
 #[derive(Debug)]
 pub(super) struct Records {
     records: Mutex<BTreeMap<String, Record>>,

@@ -98,7 +98,7 @@ pub(crate) struct Claims {
     store: Store<ResourceClaim>,
     usage: HashMap<DeviceId, Usage>,
     assumptions: Vec<Assumption>,
-    /// The claims for whose binding conditions a pod has waited in vain.
+    /// The claims whose binding conditions were not met while a pod waited for them.
     stalled: HashSet<Key>,
 }
 

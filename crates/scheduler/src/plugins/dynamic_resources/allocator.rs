@@ -123,14 +123,14 @@ impl<'a> Search<'a, '_> {
     fn fill_request(&mut self, request: usize) -> Result<bool, Failure> {
         let Some(&(claim, alternatives)) = self.requests.get(request) else { return Ok(true) };
         let in_claim = self.chosen.iter().rev().take_while(|choice| choice.claim == claim).count();
-        let room = (MAX_DEVICES_PER_CLAIM - in_claim).min(MAX_DEVICES_PER_POD - self.chosen.len());
+        let max_count = (MAX_DEVICES_PER_CLAIM - in_claim).min(MAX_DEVICES_PER_POD - self.chosen.len());
         for alternative in alternatives {
             let count = match alternative.count {
                 Some(count) => count,
                 None => self.candidates.count_all(self.claims[claim], alternative)?,
             };
-            self.hit_limit |= count > room;
-            if (1..=room).contains(&count) && self.fill_devices(request, alternative, 0, count)? {
+            self.hit_limit |= count > max_count;
+            if (1..=max_count).contains(&count) && self.fill_devices(request, alternative, 0, count)? {
                 return Ok(true);
             }
         }
