@@ -111,3 +111,11 @@ pub mod dra_health {
         "v1alpha1"
     );
 }
+
+/// The kubelet's pods API. Its protobuf package has the same name as that of [`dra_health::v1alpha1`], so both are generated together.
+pub mod pods {
+    pub use crate::dra_health::v1alpha1::{
+        EventType, GetPodRequest, GetPodResponse, ListPodsRequest, ListPodsResponse, WatchPodsEvent, WatchPodsRequest, pods_client,
+        pods_server,
+    };
+}
