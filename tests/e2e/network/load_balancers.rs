@@ -50,6 +50,8 @@ async fn a_port_of_the_host_is_not_captured(cluster: &TestCluster) {
     let listen = "mkdir /run/www && echo the host > /run/www/hostname && busybox httpd -p 2222 -h /run/www > /dev/null 2>&1";
     for node in ["w1", "w2"] {
         on_host(cluster, node, listen).await.ok();
+        // A Service that is created before the report gets the port, and loses only the nodes that report it later.
+        cluster.until_output(&format!("get node {node} --output=jsonpath={{.metadata.annotations}}"), &["2222/TCP"]).await;
     }
     create_service(cluster, "ssh", "type: LoadBalancer, selector: {app: web}, ports: [{port: 2222, targetPort: 8080}]").await;
 
