@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use tricorn_authz::{Attributes, Outcome};
 use tricorn_meta::Status;
 
@@ -29,6 +29,12 @@ pub trait ClusterReader: Send + Sync {
     /// Reads one object linearizably. Use it to confirm a cache miss.
     async fn get_fresh(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Option<Arc<Value>>, Status> {
         self.get(group, resource, namespace, name).await
+    }
+
+    /// The labels with these `keys` that an object in the watch cache has. It is cheaper than [`Self::get`] for a large object.
+    async fn labels(&self, group: &str, resource: &str, namespace: &str, name: &str, keys: &[&str]) -> Result<Map<String, Value>, Status> {
+        let object = self.get(group, resource, namespace, name).await?.unwrap_or_default();
+        Ok(keys.iter().filter_map(|key| Some(((*key).to_owned(), object["metadata"]["labels"].get(key)?.clone()))).collect())
     }
 
     /// Lists the objects of a namespace from the watch cache, or of the whole cluster if `namespace` is empty.

@@ -14,7 +14,9 @@ use serde_json::{Map, Value};
 ///
 /// Fails if `text` is not JSON, or if a path continues below a scalar.
 pub fn excerpt(text: &[u8], paths: &[&str]) -> Result<Value, serde_json::Error> {
-    ExcerptSeed(paths).deserialize(&mut serde_json::Deserializer::from_slice(text))
+    // Checking the encoding once is faster than checking each field name.
+    let text = str::from_utf8(text).map_err(serde_json::Error::custom)?;
+    ExcerptSeed(paths).deserialize(&mut serde_json::Deserializer::from_str(text))
 }
 
 /// Returns the raw JSON at a dotted path of objects. The rest of `text` is not parsed.
@@ -25,10 +27,36 @@ pub fn raw_value_at<'t>(text: &'t [u8], path: &str) -> Option<&'t str> {
     found.get()
 }
 
+/// Returns `text` with null in place of the values at these dotted `paths`. A path that reaches a list continues in every item.
+///
+/// Fails if `text` is not JSON, or if a path continues below a scalar.
+pub fn without<'t>(text: &'t str, paths: &[&str]) -> Result<Cow<'t, str>, serde_json::Error> {
+    let mut found = Vec::new();
+    MatchesSeed { paths, found: &mut found }.deserialize(&mut serde_json::Deserializer::from_str(text))?;
+    if found.is_empty() {
+        return Ok(text.into());
+    }
+    let (mut kept, mut copied) = (String::with_capacity(text.len()), 0);
+    for value in found {
+        let start = value.as_ptr().addr() - text.as_ptr().addr();
+        kept.extend([&text[copied..start], "null"]);
+        copied = start + value.len();
+    }
+    Ok((kept + &text[copied..]).into())
+}
+
 /// A field name, which is copied only if it has escapes.
 #[derive(Deserialize)]
 #[serde(transparent)]
-struct FieldName<'t>(#[serde(borrow)] Cow<'t, str>);
+pub struct FieldName<'t>(#[serde(borrow)] Cow<'t, str>);
+
+impl std::ops::Deref for FieldName<'_> {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.0
+    }
+}
 
 impl FieldName<'_> {
     /// Returns the rest of `path` if it starts with this field.
@@ -75,6 +103,51 @@ impl<'t> Visitor<'t> for ExcerptSeed<'_> {
             }
         }
         Ok(kept.into())
+    }
+}
+
+/// Collects the text of the values at `paths`, in their order in the document.
+struct MatchesSeed<'a, 't> {
+    paths: &'a [&'a str],
+    found: &'a mut Vec<&'t str>,
+}
+
+impl<'t> DeserializeSeed<'t> for MatchesSeed<'_, 't> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'t>>(self, text: D) -> Result<(), D::Error> {
+        if self.paths.is_empty() {
+            IgnoredAny::deserialize(text).map(drop)
+        } else if self.paths.contains(&"") {
+            <&RawValue>::deserialize(text).map(|value| self.found.push(value.get()))
+        } else {
+            text.deserialize_any(self)
+        }
+    }
+}
+
+impl<'t> Visitor<'t> for MatchesSeed<'_, 't> {
+    type Value = ();
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("an object or a list")
+    }
+
+    fn visit_unit<E>(self) -> Result<(), E> {
+        Ok(())
+    }
+
+    fn visit_seq<A: SeqAccess<'t>>(self, mut items: A) -> Result<(), A::Error> {
+        while items.next_element_seed(MatchesSeed { paths: self.paths, found: self.found })?.is_some() {}
+        Ok(())
+    }
+
+    fn visit_map<A: MapAccess<'t>>(self, mut fields: A) -> Result<(), A::Error> {
+        while let Some(name) = fields.next_key::<FieldName<'t>>()? {
+            let below: Vec<&str> = self.paths.iter().filter_map(|path| name.remaining_path(path)).collect();
+            fields.next_value_seed(MatchesSeed { paths: &below, found: self.found })?;
+        }
+        Ok(())
     }
 }
 
@@ -137,6 +210,17 @@ mod tests {
         }
         assert!(excerpt(POD, &["spec.node.name"]).is_err());
         assert!(excerpt(b"{\"a\": [", &[]).is_err());
+    }
+
+    #[test]
+    fn without_replaces_only_the_values_at_its_paths() {
+        let text = r#"{"a": {"b": [{"c": "é]", "d": 1}, {"c": [2]}, null], "c": 3}, "a.c": 4}"#;
+        assert_eq!(
+            without(text, &["a.b.c", "a.c"]).unwrap(),
+            r#"{"a": {"b": [{"c": null, "d": 1}, {"c": null}, null], "c": null}, "a.c": 4}"#
+        );
+        assert_eq!(without(text, &["b", "a.d"]).unwrap(), text);
+        assert!(without(text, &["a.c.d"]).is_err() && without("{", &[]).is_err());
     }
 
     #[test]

@@ -170,12 +170,31 @@ pub fn unreadable_reason(object: &Value) -> Option<String> {
 /// Serializes like Go's `encoding/json`, which escapes the characters that are special in HTML or JavaScript.
 #[must_use]
 pub fn to_html_escaped_json(value: &Value) -> String {
+    escape_html(&value.to_string()).into_owned()
+}
+
+/// Like [`to_html_escaped_json`], for JSON text.
+#[must_use]
+pub fn escape_html(text: &str) -> Cow<'_, str> {
     const ESCAPES: [(char, &str); 5] =
         [('<', r"\u003c"), ('>', r"\u003e"), ('&', r"\u0026"), ('\u{2028}', r"\u2028"), ('\u{2029}', r"\u2029")];
-    ESCAPES.iter().fold(
-        value.to_string(),
-        |text, (character, escape)| if text.contains(*character) { text.replace(*character, escape) } else { text },
-    )
+    // One pass that the compiler vectorizes. 0xe2 starts the last two characters.
+    if !text.bytes().fold(false, |found, byte| found | matches!(byte, b'<' | b'>' | b'&' | 0xe2)) {
+        return text.into();
+    }
+    ESCAPES.iter().fold(text.to_owned(), |text, (character, escape)| text.replace(*character, escape)).into()
+}
+
+/// Removes the fields that are null, at any depth. In Go's configuration files, a key without a value is an absent one.
+pub fn drop_nulls(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null());
+            fields.values_mut().for_each(drop_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(drop_nulls),
+        _ => {}
+    }
 }
 
 /// Formats like Go's `%v`, which some upstream error messages use.

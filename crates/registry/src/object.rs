@@ -169,9 +169,14 @@ impl Object {
         &self.body
     }
 
-    /// Returns the object in another encoding. `encode` runs on first use, and its result is cached for the lifetime of the object.
-    pub fn encoded<E>(&self, encoding: Encoding, encode: impl Fn(&Value) -> Result<Bytes, E>) -> Result<Bytes, E> {
-        self.encodings.get_or_encode(encoding, || encode(&self.parse_uncached()))
+    /// Returns the object in another encoding. `encode` runs on first use, and its result is cached.
+    pub fn encoded<E>(&self, encoding: Encoding, encode: impl Fn() -> Result<Bytes, E>) -> Result<Bytes, E> {
+        self.encodings.get_or_encode(encoding, encode)
+    }
+
+    /// Frees the cached encodings.
+    pub(crate) fn clear_encodings(&self) {
+        self.encodings.clear();
     }
 
     /// The total size of the JSON and all cached encodings.
@@ -255,7 +260,7 @@ mod tests {
     #[test]
     fn encoding_does_not_cache_the_parsed_object() {
         let object = object(r#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"a"}}"#);
-        object.encoded(Encoding::Cbor, |value| Ok::<_, ()>(value["kind"].to_string().into())).unwrap();
+        object.encoded(Encoding::Cbor, || Ok::<_, ()>(object.parse_uncached()["kind"].to_string().into())).unwrap();
         assert!(object.parsed.get().is_none());
         assert_eq!(object.shared_value()["kind"], json!("Pod"));
         assert!(object.parsed.get().is_some());

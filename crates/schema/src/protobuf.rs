@@ -59,9 +59,17 @@ pub fn encode(object: &Value) -> Result<Vec<u8>, EncodeError> {
 /// The same as for [`encode`].
 pub fn encode_raw(object: &Value) -> Result<Vec<u8>, EncodeError> {
     let (api_version, kind) = kind_of(object);
-    match (table::table().response_kind(api_version, kind), object) {
-        (Some(message), Value::Object(fields)) => encode::object(message, fields),
-        _ => Err(EncodeError::NoMessage { kind: if kind.is_empty() { "without a kind".to_owned() } else { kind.to_owned() } }),
+    encode_raw_text(api_version, kind, &serde_json::to_vec(object)?)
+}
+
+/// Like [`encode_raw`], from the JSON text of an object of this kind.
+///
+/// # Errors
+/// The same as for [`encode`].
+pub fn encode_raw_text(api_version: &str, kind: &str, text: &[u8]) -> Result<Vec<u8>, EncodeError> {
+    match table::table().response_kind(api_version, kind) {
+        Some(message) => encode::object(message, text),
+        None => Err(EncodeError::NoMessage { kind: if kind.is_empty() { "without a kind".to_owned() } else { kind.to_owned() } }),
     }
 }
 
@@ -82,8 +90,8 @@ pub fn list_prefix_and_suffix(
     lengths: impl Iterator<Item = usize>,
 ) -> Result<[Vec<u8>; 2], EncodeError> {
     let mut head = Vec::new();
-    if let (Some(message), Some(metadata)) = (table::table().list_metadata(), metadata.as_object()) {
-        head = encode::object(message, metadata)?;
+    if let Some(message) = table::table().list_metadata().filter(|_| metadata.is_object()) {
+        head = encode::object(message, &serde_json::to_vec(metadata)?)?;
     }
     let length = field_length(1, head.len()) + lengths.map(|length| field_length(2, length)).sum::<usize>();
     let (mut before, mut suffix) = (Vec::new(), Vec::new());

@@ -29,14 +29,12 @@ impl Plugin for PodTopologyLabels {
         if !kind.is_empty() && kind != "Node" || name.is_empty() {
             return Ok(());
         }
-        let Some(node) = cluster.get("", "nodes", "", name).await? else { return Ok(()) };
-        let labels = node.pointer("/metadata/labels");
-        let found: Vec<(&str, Value)> = LABELS.iter().filter_map(|l| Some((*l, labels?.get(*l)?.clone()))).collect();
+        let found = cluster.labels("", "nodes", "", name, &LABELS).await?;
         if found.is_empty() {
             return Ok(());
         }
         if let Some(labels) = request.object.as_mut().and_then(|b| tricorn_meta::json::ensure_object(b, "metadata.labels")) {
-            labels.extend(found.into_iter().map(|(label, value)| (label.to_owned(), value)));
+            labels.extend(found);
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Reading and reloading the files of `--authentication-config` and `--authorization-config`.
+//! Reading and reloading the files of `--authentication-config`, `--authorization-config` and `--admission-control-config-file`.
 
 use super::metrics::ReloadMetrics;
 use parking_lot::Mutex;
@@ -14,9 +14,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const API_VERSIONS: [&str; 3] = ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1", "apiserver.config.k8s.io/v1alpha1"];
 
 /// Parses a file of `kind`, in YAML or JSON. `T` has the fields besides `apiVersion` and `kind`.
-pub(super) fn parse<T: DeserializeOwned>(text: &str, kind: &str) -> Result<T, String> {
-    let options = serde_saphyr::options! { with_snippet: false, budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false } };
-    let document = serde_saphyr::from_str_with_options(text.trim_start_matches('\u{feff}'), options);
+pub(crate) fn parse<T: DeserializeOwned>(text: &str, kind: &str) -> Result<T, String> {
+    let document = serde_saphyr::from_str_with_options(text.trim_start_matches('\u{feff}'), yaml_options());
     let mut document: Value = document.map_err(|error| format!("invalid YAML: {error}"))?;
     let mut take = |field| document.as_object_mut().and_then(|fields| fields.remove(field)).unwrap_or_default();
     let (version, found) = (take("apiVersion"), take("kind"));
@@ -26,25 +25,27 @@ pub(super) fn parse<T: DeserializeOwned>(text: &str, kind: &str) -> Result<T, St
     decode(document)
 }
 
+/// The documents of a YAML or JSON file that are not empty.
+pub(crate) fn documents(text: &str) -> Result<Vec<Value>, String> {
+    let documents = serde_saphyr::iter_from_str_with_options(text.trim_start_matches('\u{feff}'), yaml_options());
+    documents
+        .filter(|document| !matches!(document, Ok(Value::Null)))
+        .collect::<Result<_, _>>()
+        .map_err(|error| format!("invalid YAML: {error}"))
+}
+
+fn yaml_options() -> serde_saphyr::Options {
+    serde_saphyr::options! { with_snippet: false, budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false } }
+}
+
 /// Decodes as Go does, for which a null field is an absent one. An error names the field.
 pub(super) fn decode<T: DeserializeOwned>(mut document: Value) -> Result<T, String> {
-    drop_nulls(&mut document);
+    tricorn_meta::json::drop_nulls(&mut document);
     serde_path_to_error::deserialize(document).map_err(|error| error.to_string())
 }
 
-fn drop_nulls(value: &mut Value) {
-    match value {
-        Value::Object(fields) => {
-            fields.retain(|_, field| !field.is_null());
-            fields.values_mut().for_each(drop_nulls);
-        }
-        Value::Array(items) => items.iter_mut().for_each(drop_nulls),
-        _ => {}
-    }
-}
-
 /// Returns `value` if validation found no errors.
-pub(super) fn valid<T>(value: T, errors: &[FieldError]) -> Result<T, String> {
+pub(crate) fn valid<T>(value: T, errors: &[FieldError]) -> Result<T, String> {
     if errors.is_empty() { Ok(value) } else { Err(aggregate(errors)) }
 }
 
@@ -65,8 +66,9 @@ impl<'a> Distinct<'a> {
 type Contents = Result<String, String>;
 
 /// A configuration file that is applied again when it changes.
-pub(super) struct ConfigFile {
+pub(crate) struct ConfigFile {
     path: PathBuf,
+    reader: fn(&Path) -> Contents,
     /// The contents that were last applied or refused, and those of the last poll.
     seen: Mutex<(Contents, Contents)>,
     pub metrics: ReloadMetrics,
@@ -75,13 +77,18 @@ pub(super) struct ConfigFile {
 impl ConfigFile {
     /// Returns the file and its text.
     pub(super) async fn open(path: &Path) -> Result<(Self, String), String> {
-        let text = read(path).await?;
+        Self::open_with(path, |path| std::fs::read_to_string(path).map_err(|error| error.to_string())).await
+    }
+
+    /// Like [`Self::open`], for a configuration whose text `reader` puts together.
+    pub(crate) async fn open_with(path: &Path, reader: fn(&Path) -> Contents) -> Result<(Self, String), String> {
+        let text = read(path, reader).await?;
         let seen = Mutex::new((Ok(text.clone()), Ok(text.clone())));
-        Ok((Self { path: path.to_owned(), seen, metrics: ReloadMetrics::new(&text) }, text))
+        Ok((Self { path: path.to_owned(), reader, seen, metrics: ReloadMetrics::new(&text) }, text))
     }
 
     /// Calls `apply` with each new text, for ever. If that fails, the configuration must stay as it was.
-    pub(super) async fn follow<F: Future<Output = Result<(), String>>>(&self, apply: impl Fn(String) -> F) {
+    pub(crate) async fn follow<F: Future<Output = Result<(), String>>>(&self, apply: impl Fn(String) -> F) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let Some(contents) = self.poll().await else { continue };
@@ -101,15 +108,16 @@ impl ConfigFile {
 
     /// Returns new contents once two polls in a row have found them. A half-written file can be valid and lack its last rules.
     async fn poll(&self) -> Option<Contents> {
-        let contents = read(&self.path).await;
+        let contents = read(&self.path, self.reader).await;
         let (handled, polled) = &mut *self.seen.lock();
         let is_stable = std::mem::replace(polled, contents.clone()) == contents;
         (is_stable && std::mem::replace(handled, contents.clone()) != contents).then_some(contents)
     }
 }
 
-async fn read(path: &Path) -> Contents {
-    tokio::fs::read_to_string(path).await.map_err(|error| error.to_string())
+async fn read(path: &Path, reader: fn(&Path) -> Contents) -> Contents {
+    let path = path.to_owned();
+    tokio::task::spawn_blocking(move || reader(&path)).await.map_err(|error| error.to_string())?
 }
 
 #[cfg(test)]

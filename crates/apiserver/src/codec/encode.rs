@@ -63,10 +63,16 @@ pub(crate) fn item(handler: &ResourceHandler, format: Format, object: &Object) -
         Encoding::Cbor if metadata => CachedEncoding::CborMetadata,
         _ => return value_item(format.encoding, &respond::to_view(handler, format.view, &object.parse_uncached())),
     };
-    if metadata {
-        return object.encoded(cached, |value| value_item(format.encoding, &respond::partial(value, Meta::V1)));
-    }
-    object.encoded(cached, |value| value_item(format.encoding, value))
+    let from_text =
+        |api_version, kind, text: &[u8]| protobuf::encode_raw_text(api_version, kind, text).map(Bytes::from).map_err(encode_error);
+    object.encoded(cached, || match cached {
+        CachedEncoding::Protobuf => from_text(object.api_version(), handler.kind.as_str(), object.body()),
+        CachedEncoding::ProtobufMetadata => {
+            from_text(Meta::V1.api_version(), "PartialObjectMetadata", respond::partial_text(object, Meta::V1).as_bytes())
+        }
+        CachedEncoding::Cbor => value_item(format.encoding, &object.parse_uncached()),
+        CachedEncoding::CborMetadata => value_item(format.encoding, &respond::partial(&object.parse_uncached(), Meta::V1)),
+    })
 }
 
 /// Encodes a value as an item, without caching.
@@ -132,6 +138,6 @@ pub(crate) fn event(encoding: Encoding, event: &str, type_meta: &TypeMeta, item:
 fn encode_error(error: EncodeError) -> Status {
     match error {
         EncodeError::NoMessage { .. } => Status::custom(406, Reason::NotAcceptable, error.to_string(), None),
-        EncodeError::Mismatch { .. } => Status::internal(error),
+        EncodeError::Mismatch { .. } | EncodeError::Syntax(_) => Status::internal(error),
     }
 }

@@ -63,17 +63,17 @@ fn bound(target: Target<'_>, old: &Object, binding: &Value, node: &str) -> Resul
             return Err(precondition_failed(target, what, wanted, there));
         }
     }
-    if object_meta::is_terminating(old.value()) {
+    let mut new = Arc::unwrap_or_clone(old.parse_uncached());
+    if object_meta::is_terminating(&new) {
         return Err(conflict(format!("pod {} is being deleted, cannot be assigned to a host", target.name)));
     }
-    let assigned = old.value()["spec"]["nodeName"].as_str().unwrap_or_default();
+    let assigned = new["spec"]["nodeName"].as_str().unwrap_or_default();
     if !assigned.is_empty() {
         return Err(conflict(format!("pod {} is already assigned to node {assigned:?}", target.name)));
     }
-    if old.value()["spec"]["schedulingGates"].as_array().is_some_and(|gates| !gates.is_empty()) {
+    if new["spec"]["schedulingGates"].as_array().is_some_and(|gates| !gates.is_empty()) {
         return Err(conflict(format!("pod {} has non-empty .spec.schedulingGates", target.name)));
     }
-    let mut new = old.value().clone();
     new["spec"]["nodeName"] = node.into();
     copy_annotations(&mut new, binding);
     scheduled(&mut new);

@@ -1,7 +1,7 @@
 //! Admission: the plugin chain, quota charging, and the checks that are not plugins, such as RBAC escalation prevention.
 
 use super::options::WriteParameters;
-use crate::admission::DynamicAdmission;
+use crate::admission::{AdmissionManifests, DynamicAdmission};
 use crate::auth::Authorization;
 use crate::blocking;
 use crate::context::RequestContext;
@@ -10,7 +10,7 @@ use crate::handlers::{ResourceHandler, Target};
 use crate::object_meta;
 use crate::storage::Storage;
 use async_trait::async_trait;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use std::sync::Arc;
 use std::time::Instant;
 use tricorn_admission::{AdmissionAttributes, Chain, ClusterReader, ObjectList, ObjectVisitor, Operation, Phase, PluginSelection};
@@ -29,8 +29,14 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    pub(crate) fn new(storage: Arc<Storage>, authorization: Arc<Authorization>, egress: &Arc<Egress>, selection: &PluginSelection) -> Self {
-        let dynamic = DynamicAdmission::new(storage.clone(), egress, selection);
+    pub(crate) fn new(
+        storage: Arc<Storage>,
+        authorization: Arc<Authorization>,
+        egress: &Arc<Egress>,
+        selection: &PluginSelection,
+        manifests: &AdmissionManifests,
+    ) -> Self {
+        let dynamic = DynamicAdmission::new(storage.clone(), egress, selection, manifests);
         let metrics = dynamic.metrics.clone();
         let observer = move |name, phase, operation, is_rejected, took| metrics.plugin(name, phase, operation, is_rejected, took);
         Self { chain: Chain::new(selection, Box::new(observer)), dynamic, storage, authorization }
@@ -206,14 +212,20 @@ impl Admission {
         namespace: &str,
         name: &str,
         version: Freshness,
-    ) -> Result<Option<Arc<Value>>, Status> {
+    ) -> Result<Option<Arc<Object>>, Status> {
         let Some(handler) = self.storage.any_version(group, resource) else { return Ok(None) };
         match self.storage.registry.get(&handler.stored, namespace, name, version).await {
-            Ok(object) => Ok(Some(object.shared_value())),
+            Ok(object) => Ok(Some(object)),
             Err(err) if err.is_not_found() => Ok(None),
             Err(err) => Err(err),
         }
     }
+}
+
+/// Parses an object for a plugin. The result stays with the object only if the resource has few objects that are read often.
+fn parse(resource: &str, object: &Object) -> Arc<Value> {
+    const NUMEROUS: [&str; 5] = ["pods", "nodes", "persistentvolumeclaims", "persistentvolumes", "secrets"];
+    if NUMEROUS.contains(&resource) { object.parse_uncached() } else { object.shared_value() }
 }
 
 /// Passes the plugins' audit annotations on to `context`, and their warnings too unless they rejected the request.
@@ -249,11 +261,16 @@ pub(crate) fn complete_unstored(request: &mut AdmissionAttributes<'_>) {
 #[async_trait]
 impl ClusterReader for Admission {
     async fn get(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Option<Arc<Value>>, Status> {
-        self.read(group, resource, namespace, name, Freshness::ReadYourWrites).await
+        Ok(self.read(group, resource, namespace, name, Freshness::ReadYourWrites).await?.map(|object| parse(resource, &object)))
+    }
+
+    async fn labels(&self, group: &str, resource: &str, namespace: &str, name: &str, keys: &[&str]) -> Result<Map<String, Value>, Status> {
+        let object = self.read(group, resource, namespace, name, Freshness::ReadYourWrites).await?;
+        Ok(keys.iter().filter_map(|key| Some(((*key).to_owned(), object.as_ref()?.label(key)?.into()))).collect())
     }
 
     async fn get_fresh(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Result<Option<Arc<Value>>, Status> {
-        self.read(group, resource, namespace, name, Freshness::Latest).await
+        Ok(self.read(group, resource, namespace, name, Freshness::Latest).await?.map(|object| parse(resource, &object)))
     }
 
     async fn list(&self, group: &str, resource: &str, namespace: &str) -> Result<ObjectList, Status> {

@@ -5,6 +5,7 @@
 //! validates and runs validating admission. The object is converted to the storage version, and written in one transaction with its quota
 //! charges. Until that conversion, objects are in the resource's internal version.
 
+pub(crate) mod attempts;
 pub(crate) mod checks;
 pub(crate) mod field_validation;
 mod managed_fields;
@@ -22,6 +23,7 @@ use crate::handlers::custom::crd;
 use crate::handlers::warnings::{AFTER_ADMISSION, dedup_owner_references};
 use crate::object_meta;
 use crate::storage::Storage;
+use attempts::CopyPerAttempt;
 use checks::{changes_only_ownership, check_admitted, check_identity, invalid, is_unchanged};
 use futures::future::BoxFuture;
 use serde_json::Value;
@@ -75,14 +77,14 @@ impl<'a> Write<'a> {
 }
 
 /// Calls `create` with names generated from `base` until one is free.
-async fn with_generated_name<T, F>(base: &str, value: &Value, mut create: impl FnMut(Value) -> F) -> Result<T, Status>
+async fn with_generated_name<T, F>(base: &str, value: Value, mut create: impl FnMut(Value) -> F) -> Result<T, Status>
 where
     F: Future<Output = Result<T, Status>>,
 {
-    let mut attempts = 0;
+    let (copies, mut attempts) = (CopyPerAttempt::new(value)?, 0);
     loop {
         attempts += 1;
-        let mut value = value.clone();
+        let mut value = copies.take()?;
         if let Some(metadata) = object_meta::metadata(&mut value) {
             metadata.insert("name".to_owned(), object_meta::generated_name(base).into());
         }
@@ -129,7 +131,7 @@ impl WritePipeline {
             }
             return self.create_named(write, value, had_version).await;
         }
-        with_generated_name(&base, &value, |named| self.create_named(write, named, had_version)).await
+        with_generated_name(&base, value, |named| self.create_named(write, named, had_version)).await
     }
 
     /// If the client sent a `resourceVersion`, the object is refused only after validation and admission, whose errors come first upstream.

@@ -1,5 +1,5 @@
-//! The decoded-event cache keeps the parsed form of objects that were just changed. Every encoding that watchers ask for is built from the
-//! parsed form, so it is parsed once for all of them. It is freed soon, because it takes ten times the memory of the JSON.
+//! The decoded-event cache keeps the parsed form of objects that were just changed. Tables, CBOR and other versions are built from the
+//! parsed form, so it is parsed once for all watchers. It is freed soon, because it takes ten times the memory of the JSON.
 
 use crate::object::Object;
 use std::sync::Arc;
@@ -85,7 +85,7 @@ mod tests {
         let is_same = |value: &_| std::ptr::eq(value, parsed.as_ptr()).to_string();
         assert_eq!(is_same(&*object.excerpt(&["spec.nodeName"])), "true");
         for encoding in [Encoding::Protobuf, Encoding::Cbor] {
-            assert_eq!(object.encoded(encoding, |value| Ok::<_, ()>(is_same(value).into())).unwrap(), "true");
+            assert_eq!(object.encoded(encoding, || Ok::<_, ()>(is_same(&*object.parse_uncached()).into())).unwrap(), "true");
         }
         while parsed.strong_count() > 0 {
             decoded_events.evict_next().await;

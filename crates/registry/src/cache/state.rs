@@ -103,6 +103,8 @@ impl State {
     fn pop_oldest(&mut self) -> Option<Arc<Change>> {
         let oldest = self.ring.pop_front()?;
         self.ring_bytes -= oldest.bytes;
+        // Watchers have sent the object. It may stay current for months, and one watcher must not make the cache hold everything twice.
+        oldest.change.object.clear_encodings();
         self.complete_since = self.complete_since.max(oldest.change.revision);
         self.first += 1;
         self.remeasure_index = self.remeasure_index.saturating_sub(1);
@@ -307,19 +309,29 @@ mod tests {
             let object = object("a", revision);
             state.put(object.clone());
             // A watcher that keeps up.
-            object.encoded(crate::Encoding::Protobuf, |_| Ok::<_, ()>(large.clone())).unwrap();
+            object.encoded(crate::Encoding::Protobuf, || Ok::<_, ()>(large.clone())).unwrap();
         }
         assert!(state.ring.len() <= 100 + MIN_RING_CHANGES, "{} changes are kept", state.ring.len());
         assert!(state.ring.len() >= MIN_RING_CHANGES);
         // A late watcher that requests another encoding of every change.
         for entry in &state.ring {
-            entry.change.object.encoded(crate::Encoding::Cbor, |_| Ok::<_, ()>(large.clone())).unwrap();
+            entry.change.object.encoded(crate::Encoding::Cbor, || Ok::<_, ()>(large.clone())).unwrap();
         }
         for revision in 1000..1200 {
             state.put(object("b", revision));
         }
         let held: usize = state.ring.iter().map(|entry| entry.change.bytes()).sum();
         assert!(held <= MAX_RING_BYTES && state.ring_bytes >= held, "{held} bytes are held, {} counted", state.ring_bytes);
+    }
+
+    #[test]
+    fn an_object_loses_its_encodings_when_its_change_leaves_the_ring() {
+        let (mut state, watched) = (filled(), object("watched", 9));
+        state.put(watched.clone());
+        watched.encoded(crate::Encoding::Protobuf, || Ok::<_, ()>("encoded".into())).unwrap();
+        assert!(watched.bytes() > watched.body().len());
+        (0..MAX_RING_CHANGES).for_each(|_| state.put(object("a", 10)));
+        assert_eq!(watched.bytes(), watched.body().len());
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Caches an object's encodings other than JSON. Each is built on first use.
 
 use bytes::Bytes;
-use std::sync::OnceLock;
+use parking_lot::Mutex;
+use std::sync::{Arc, OnceLock};
 
 /// An encoding that can be cached with an object. The bytes are opaque to this crate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,18 +22,23 @@ const ENCODING_COUNT: usize = 4;
 
 /// The cached encodings of one object. Most objects are only read as JSON, so the slots are allocated on first use.
 #[derive(Debug, Default)]
-pub(crate) struct Encodings(OnceLock<Box<[OnceLock<Option<Bytes>>; ENCODING_COUNT]>>);
+pub(crate) struct Encodings(Mutex<Option<Arc<Slots>>>);
+
+type Slots = [OnceLock<Option<Bytes>>; ENCODING_COUNT];
 
 impl Encodings {
     /// The total size of the cached encodings.
     pub(crate) fn bytes(&self) -> usize {
-        let slots = self.0.get().into_iter().flat_map(|slots| slots.iter());
-        slots.filter_map(|slot| slot.get()?.as_ref()).map(Bytes::len).sum()
+        self.0.lock().iter().flat_map(|slots| slots.iter()).filter_map(|slot| slot.get()?.as_ref()).map(Bytes::len).sum()
+    }
+
+    pub(crate) fn clear(&self) {
+        *self.0.lock() = None;
     }
 
     /// Returns the cached bytes. The first caller runs `encode` while the others wait. After a failure, every call runs `encode` again.
     pub(crate) fn get_or_encode<E>(&self, encoding: Encoding, encode: impl Fn() -> Result<Bytes, E>) -> Result<Bytes, E> {
-        let slots = self.0.get_or_init(Box::default);
+        let slots = self.0.lock().get_or_insert_default().clone();
         let [protobuf, protobuf_metadata, cbor, cbor_metadata] = slots.as_ref();
         let slot = match encoding {
             Encoding::Protobuf => protobuf,

@@ -175,6 +175,21 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
+    /// How many bytes the output holds.
+    pub(super) fn position(&self) -> usize {
+        self.out.len()
+    }
+
+    /// Takes back the bytes from `position` on.
+    pub(super) fn split_off(&mut self, position: usize) -> Vec<u8> {
+        self.out.drain(position..).as_slice().to_vec()
+    }
+
+    /// Appends fields that are already encoded.
+    pub(super) fn append(&mut self, fields: &[u8]) {
+        self.out.extend_from_slice(fields);
+    }
+
     fn head(&mut self, tag: u32, wire: u8) {
         put_varint(self.out, u64::from(tag) << 3 | u64::from(wire));
     }

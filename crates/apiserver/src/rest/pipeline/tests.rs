@@ -242,7 +242,7 @@ async fn a_taken_generated_name_is_retried_a_limited_number_of_times() {
             names.push(named["metadata"]["name"].clone());
             std::future::ready(if names.len() > refusals { Ok(()) } else { Err(err.clone()) })
         };
-        let made = super::with_generated_name("a-", &json!({"metadata": {}}), create).await;
+        let made = super::with_generated_name("a-", json!({"metadata": {}}), create).await;
         names.dedup();
         assert_eq!((made.is_ok(), names.len()), expected, "{names:?}");
     }

@@ -7,6 +7,7 @@ use crate::handlers::{ResourceHandler, Target};
 use crate::http::HandlerResult;
 use crate::object_meta;
 use crate::rest::options::WriteParameters;
+use crate::rest::pipeline::attempts::CopyPerAttempt;
 use crate::rest::pipeline::checks::{check_named, check_versioned, complete_from_url, precondition_failed};
 use crate::rest::pipeline::field_validation::prune;
 use crate::rest::pipeline::{Write, WritePipeline};
@@ -21,12 +22,13 @@ pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, ha
     check_named(target, &value)?;
     complete_from_url(target, &mut value)?;
     prune(context, handler, &parameters, &mut value, &duplicates)?;
-    let value = handler.served_to_internal(value);
-    let make = |_| ready(check_versioned(target, &value).map(|()| Some(value.clone())));
+    let copies = CopyPerAttempt::new(handler.served_to_internal(value))?;
+    let make = |_| ready(copies.take().and_then(|value| check_versioned(target, &value).map(|()| Some(value))));
     let write = Write::new(context, target, &parameters);
     match pipeline.update_object(write, make).await {
         Ok(object) => respond_with(context, handler, StatusCode::OK, object).await,
         Err(err) if err == Status::not_found(&handler.stored.group, &handler.stored.plural, target.name) => {
+            let value = copies.take()?;
             let uid = object_meta::text(&value, "uid");
             if !uid.is_empty() {
                 // A missing object fails the UID precondition too.
@@ -37,7 +39,7 @@ pub(crate) async fn serve(pipeline: &WritePipeline, context: &RequestContext, ha
                 return Err(err);
             }
             pipeline.authorization.authorize_create(context).await?;
-            match pipeline.create_object(write, object_meta::unversioned(value.clone())).await {
+            match pipeline.create_object(write, object_meta::unversioned(value)).await {
                 // Another request created it meanwhile.
                 Err(err) if err.is_already_exists() => {
                     respond_with(context, handler, StatusCode::OK, pipeline.update_object(write, make).await?).await
