@@ -14,7 +14,8 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::reflect;
+use crate::decode::{Decoder, Whole};
+use crate::reflector::reflect_with;
 
 pub use index::Index;
 
@@ -300,8 +301,12 @@ impl<K: Resource + Send + Sync + 'static> Informer<K> {
 impl<K: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static> Informer<K> {
     /// Keeps the cache current with a list and a watch until `shutdown`. Failures are retried.
     pub async fn run(self, api: Api<K>, config: watcher::Config, shutdown: CancellationToken) {
+        self.run_with::<Whole>(api, config, shutdown).await;
+    }
+
+    pub(crate) async fn run_with<D: Decoder<K>>(self, api: Api<K>, config: watcher::Config, shutdown: CancellationToken) {
         let mut listed: Option<Vec<K>> = None;
-        reflect(api, config, shutdown, |event| self.handle_event(event, &mut listed)).await;
+        reflect_with::<K, D>(api, config, shutdown, |event| self.handle_event(event, &mut listed)).await;
         // Dropped after the lock is released, since a handler may hold subscriptions.
         let _handlers = self.inner.handlers.lock().take();
     }
@@ -326,6 +331,11 @@ fn controller_uid<K: Resource>(object: &K) -> Option<&str> {
 impl<K: Resource> State<K> {
     fn insert(&mut self, object: Arc<K>) -> Option<Arc<K>> {
         let key = Key::of(object.as_ref());
+        // Most changes keep the owner.
+        if let Some(slot) = self.objects.get_mut(&key).filter(|old| controller_uid(old.as_ref()) == controller_uid(object.as_ref())) {
+            self.indexes.values_mut().for_each(|index| index.update(&key, Some(slot), Some(&object)));
+            return Some(std::mem::replace(slot, object));
+        }
         let old = self.remove_unindexed(&key);
         self.indexes.values_mut().for_each(|index| index.update(&key, old.as_deref(), Some(&object)));
         match controller_uid(object.as_ref()) {

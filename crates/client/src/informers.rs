@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
+use k8s_openapi::api::core::v1::Pod;
 use kube::core::ApiResource;
 use kube::runtime::watcher;
 use kube::{Api, Client, Resource};
@@ -16,6 +17,7 @@ use serde::de::DeserializeOwned;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
+use crate::decode::{CompactPods, Decoder, Whole};
 use crate::{Informer, Kind, PartialObjectMetadata};
 
 /// A running watch, whatever its kind.
@@ -68,7 +70,13 @@ impl Informers {
 
     /// The informer of kind `K` in all namespaces.
     pub fn of<K: Kind>(&self) -> Informer<K> {
-        self.typed(None)
+        self.typed::<K, Whole>(None)
+    }
+
+    /// Starts the informer of all pods so that it leaves out what only a kubelet reads: commands, environments, probes, mounts, and volumes
+    /// that need no storage. Call it before the first [`Informers::of`]. The spec of such a pod must not be written back.
+    pub fn watch_compact_pods(&self) {
+        self.typed::<Pod, CompactPods>(None);
     }
 
     /// The informer of the objects of kind `K` that have this name, in any namespace.
@@ -78,7 +86,7 @@ impl Informers {
 
     /// The informer of the objects of kind `K` that match a field selector, in any namespace.
     pub fn selected<K: Kind>(&self, field_selector: String) -> Informer<K> {
-        self.typed(Some(field_selector))
+        self.typed::<K, Whole>(Some(field_selector))
     }
 
     /// The metadata informer of a resource that is known only at run time.
@@ -88,31 +96,31 @@ impl Informers {
             return MetadataInformer(watch);
         }
         let stop = self.inner.shutdown.child_token();
-        let informer = self.start(Api::all_with(self.inner.client.clone(), resource), None, stop.clone());
+        let informer = self.start::<_, Whole>(Api::all_with(self.inner.client.clone(), resource), None, stop.clone());
         let watch = Arc::new(MetadataWatch { informer, _stop: stop.drop_guard() });
         running.retain(|_, watch| watch.strong_count() > 0);
         running.insert(resource.clone(), Arc::downgrade(&watch));
         MetadataInformer(watch)
     }
 
-    fn typed<K: Kind>(&self, field_selector: Option<String>) -> Informer<K> {
+    fn typed<K: Kind, D: Decoder<K>>(&self, field_selector: Option<String>) -> Informer<K> {
         let (mut running, id) = (self.inner.typed.lock(), (TypeId::of::<K>(), field_selector.clone()));
         if let Some(informer) = running.get(&id).and_then(|any| any.downcast_ref::<Informer<K>>()) {
             return informer.clone();
         }
-        let informer = self.start(Api::<K>::all(self.inner.client.clone()), field_selector, self.inner.shutdown.clone());
+        let informer = self.start::<K, D>(Api::<K>::all(self.inner.client.clone()), field_selector, self.inner.shutdown.clone());
         running.insert(id, Box::new(informer.clone()));
         informer
     }
 
-    fn start<K>(&self, api: Api<K>, field_selector: Option<String>, stop: CancellationToken) -> Informer<K>
+    fn start<K, D: Decoder<K>>(&self, api: Api<K>, field_selector: Option<String>, stop: CancellationToken) -> Informer<K>
     where
         K: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static,
     {
         let informer = Informer::<K>::new();
         let config = watcher::Config { field_selector: field_selector.clone(), ..Default::default() };
         let (cache, url, client) = (informer.versions(), api.resource_url().to_owned(), self.inner.client.clone());
-        self.inner.tasks.spawn(informer.clone().run(api, config, stop.clone()));
+        self.inner.tasks.spawn(informer.clone().run_with::<D>(api, config, stop.clone()));
         let is_current = move || {
             let (cache, client, request) = (cache.clone(), client.clone(), kube::core::Request::new(url.clone()));
             let params = kube::api::ListParams { field_selector: field_selector.clone(), ..Default::default() };

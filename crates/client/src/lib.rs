@@ -3,6 +3,7 @@
 //! It must not depend on the registry, the store or the API server.
 
 mod clock;
+mod decode;
 pub mod device_taints;
 mod error;
 mod events;

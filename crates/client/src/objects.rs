@@ -8,6 +8,7 @@ use kube::core::{ObjectList, Request};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::decode::{Decoder, Whole};
 use crate::error::{Context, RequestError};
 
 /// The traits that [`Objects`] and the informers require of a built-in kind.
@@ -61,7 +62,7 @@ impl Deletion {
 }
 
 /// A typed client for all kinds. The namespace comes from the object or from an argument, which is `None` or empty for a cluster-scoped
-/// kind.
+/// kind. Single objects are returned without their managed fields.
 #[derive(Clone)]
 pub struct Objects {
     client: kube::Client,
@@ -83,13 +84,14 @@ impl Objects {
         PostParams { dry_run: false, field_manager: Some(self.manager.clone()) }
     }
 
+    /// Sends a request and returns the body of the response.
+    async fn send(&self, request: Result<http::Request<Vec<u8>>, kube::core::request::Error>) -> Result<String, kube::Error> {
+        self.client.request_text(request.map_err(kube::Error::BuildRequest)?).await
+    }
+
     /// Gets one object, or `None` if it does not exist.
     pub async fn get<K: Kind>(&self, namespace: Option<&str>, name: &str) -> Result<Option<K>, RequestError> {
-        let request = base::<K>(namespace).get(name, &Default::default()).map_err(kube::Error::BuildRequest);
-        let response = match request {
-            Ok(request) => self.client.request::<K>(request).await,
-            Err(error) => Err(error),
-        };
+        let response = self.send(base::<K>(namespace).get(name, &Default::default())).await.and_then(decode);
         match response.context("get", || describe::<K>(namespace, name)) {
             Ok(object) => Ok(Some(object)),
             Err(error) if error.is_not_found() => Ok(None),
@@ -109,13 +111,7 @@ impl Objects {
     /// Creates the object in its own namespace.
     pub async fn create<K: Kind>(&self, object: &K) -> Result<K, RequestError> {
         let (namespace, name) = namespace_and_name(object);
-        let response = match encode(object) {
-            Ok(body) => match base::<K>(namespace).create(&self.post(), body).map_err(kube::Error::BuildRequest) {
-                Ok(request) => self.client.request(request).await,
-                Err(error) => Err(error),
-            },
-            Err(error) => Err(error),
-        };
+        let response = self.send(encode(object).and_then(|body| base::<K>(namespace).create(&self.post(), body))).await.and_then(decode);
         let name = if name.is_empty() { object.meta().generate_name.as_deref().unwrap_or("") } else { name };
         response.context("create", || describe::<K>(namespace, name))
     }
@@ -138,19 +134,11 @@ impl Objects {
     async fn replace<K: Kind>(&self, subresource: Option<&str>, operation: &'static str, object: &K) -> Result<K, RequestError> {
         let (namespace, name) = namespace_and_name(object);
         let base = base::<K>(namespace);
-        let response = match encode(object) {
-            Ok(body) => {
-                let request = match subresource {
-                    Some(subresource) => base.replace_subresource(subresource, name, &self.post(), body),
-                    None => base.replace(name, &self.post(), body),
-                };
-                match request.map_err(kube::Error::BuildRequest) {
-                    Ok(request) => self.client.request(request).await,
-                    Err(error) => Err(error),
-                }
-            }
-            Err(error) => Err(error),
-        };
+        let request = encode(object).and_then(|body| match subresource {
+            Some(subresource) => base.replace_subresource(subresource, name, &self.post(), body),
+            None => base.replace(name, &self.post(), body),
+        });
+        let response = self.send(request).await.and_then(decode);
         response.context(operation, || describe::<K>(namespace, name))
     }
 
@@ -187,20 +175,14 @@ impl Objects {
             Some(subresource) => base.patch_subresource(subresource, name, &params, patch),
             None => base.patch(name, &params, patch),
         };
-        let response = match request.map_err(kube::Error::BuildRequest) {
-            Ok(request) => self.client.request(request).await,
-            Err(error) => Err(error),
-        };
+        let response = self.send(request).await.and_then(decode);
         let operation = if subresource.is_some() { "patch status of" } else { "patch" };
         response.context(operation, || describe::<K>(namespace, name))
     }
 
     /// Deletes the object. It is no error if the object does not exist.
     pub async fn delete<K: Kind>(&self, namespace: Option<&str>, name: &str, deletion: &Deletion) -> Result<(), RequestError> {
-        let response = match base::<K>(namespace).delete(name, &deletion.params()).map_err(kube::Error::BuildRequest) {
-            Ok(request) => self.client.request_status::<serde_json::Value>(request).await,
-            Err(error) => Err(error),
-        };
+        let response = self.send(base::<K>(namespace).delete(name, &deletion.params())).await;
         match response.context("delete", || describe::<K>(namespace, name)) {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
@@ -212,8 +194,12 @@ fn base<K: Kind>(namespace: Option<&str>) -> Request {
     Request::new(K::url_path(&(), namespace.filter(|namespace| !namespace.is_empty())))
 }
 
-fn encode<K: Kind>(object: &K) -> Result<Vec<u8>, kube::Error> {
-    serde_json::to_vec(object).map_err(kube::Error::SerdeError)
+fn encode<K: Kind>(object: &K) -> Result<Vec<u8>, kube::core::request::Error> {
+    serde_json::to_vec(object).map_err(kube::core::request::Error::SerializeBody)
+}
+
+fn decode<K: Kind>(body: String) -> Result<K, kube::Error> {
+    Whole::decode(&body).map_err(kube::Error::SerdeError)
 }
 
 fn namespace_and_name<K: Kind>(object: &K) -> (Option<&str>, &str) {

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt::Debug;
+use std::marker::PhantomData;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -16,9 +17,9 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
-use tricorn_meta::excerpt::raw_value_at;
 use tricorn_net::Backoff;
 
+use crate::decode::{Decoder, Whole};
 use crate::{catch_panic, is_unavailable};
 
 /// The maximum is short because servers refuse watches during an election, and no change is seen until the next attempt.
@@ -78,12 +79,21 @@ fn is_outage(error: &watcher::Error) -> bool {
 /// Managed fields are removed from full objects. A metadata-only `K` chooses its fields itself.
 ///
 /// An object that cannot be decoded is skipped with a warning, so that one bad object does not block all others.
-pub async fn reflect<K>(api: Api<K>, config: watcher::Config, shutdown: CancellationToken, mut handler: impl FnMut(Event<K>))
+pub async fn reflect<K>(api: Api<K>, config: watcher::Config, shutdown: CancellationToken, handler: impl FnMut(Event<K>))
 where
     K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
 {
+    reflect_with::<K, Whole>(api, config, shutdown, handler).await;
+}
+
+/// Like [`reflect`], with the decoder `D`.
+pub(crate) async fn reflect_with<K, D>(api: Api<K>, config: watcher::Config, shutdown: CancellationToken, mut handler: impl FnMut(Event<K>))
+where
+    K: Resource + Clone + Debug + Send + 'static,
+    D: Decoder<K>,
+{
     let path = api.resource_url().to_owned();
-    let api = Api::<Decoded<K>>::all_with(api.into_client(), &path);
+    let api = Api::<Decoded<K, D>>::all_with(api.into_client(), &path);
     let reflecting = async {
         while catch_panic(&path, list_and_watch(&path, &api, &config, &mut handler)).await.is_none() {
             tokio::time::sleep(WATCH_BACKOFF.delay(u32::MAX)).await;
@@ -92,9 +102,10 @@ where
     shutdown.run_until_cancelled(reflecting).await;
 }
 
-async fn list_and_watch<K>(path: &str, api: &Api<Decoded<K>>, config: &watcher::Config, handler: &mut impl FnMut(Event<K>))
+async fn list_and_watch<K, D>(path: &str, api: &Api<Decoded<K, D>>, config: &watcher::Config, handler: &mut impl FnMut(Event<K>))
 where
-    K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
+    K: Resource + Clone + Debug + Send + 'static,
+    D: Decoder<K>,
 {
     let start_watch = || retry_watch(path, watcher(api.clone(), config.clone()).boxed());
     let mut events = start_watch();
@@ -107,7 +118,7 @@ where
             Event::Delete(Decoded::Valid(object)) => handler(Event::Delete(object)),
             // An earlier version of it may be cached, and only a new list can remove that.
             Event::Delete(Decoded::Invalid(..)) => events = start_watch(),
-            Event::InitApply(Decoded::Invalid(meta, error)) | Event::Apply(Decoded::Invalid(meta, error)) => {
+            Event::InitApply(Decoded::Invalid(meta, error, _)) | Event::Apply(Decoded::Invalid(meta, error, _)) => {
                 warn!(resource = %path, namespace = meta.namespace, name = meta.name, %error, "skipping an object that cannot be decoded");
             }
         }
@@ -116,25 +127,18 @@ where
 
 /// A decoded object, or the identity of one that failed to decode and the error.
 #[derive(Clone, Debug)]
-enum Decoded<K> {
+enum Decoded<K, D> {
     Valid(K),
-    Invalid(Box<ObjectMeta>, String),
+    Invalid(Box<ObjectMeta>, String, PhantomData<fn() -> D>),
 }
 
-impl<'de, K: Resource + DeserializeOwned> Deserialize<'de> for Decoded<K> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+impl<'de, K, D: Decoder<K>> Deserialize<'de> for Decoded<K, D> {
+    fn deserialize<T: Deserializer<'de>>(deserializer: T) -> Result<Self, T::Error> {
         let text = <&RawValue>::deserialize(deserializer)?.get();
-        serde_json::from_str(&if K::metadata_api() { text.into() } else { without_managed_fields(text) })
+        D::decode(text)
             .map(Self::Valid)
-            .or_else(|error| Ok(Self::Invalid(decode_identity(text).map_err(D::Error::custom)?, error.to_string())))
+            .or_else(|error| Ok(Self::Invalid(decode_identity(text).map_err(T::Error::custom)?, error.to_string(), PhantomData)))
     }
-}
-
-/// An object's JSON without its managed fields, which are half of its size and slower to decode than the rest.
-fn without_managed_fields(text: &str) -> Cow<'_, str> {
-    let Some(managed_fields) = raw_value_at(text.as_bytes(), "metadata.managedFields") else { return text.into() };
-    let (before, rest) = text.split_at(managed_fields.as_ptr().addr() - text.as_ptr().addr());
-    [before, "null", &rest[managed_fields.len()..]].concat().into()
 }
 
 /// Decodes only the name and resource version, which the watch needs to continue past an object.
@@ -155,7 +159,7 @@ fn decode_identity(text: &str) -> Result<Box<ObjectMeta>, serde_json::Error> {
 }
 
 /// The dynamic type is the URL path of the list, which is all that a watch needs.
-impl<K: Resource> Resource for Decoded<K> {
+impl<K: Resource, D> Resource for Decoded<K, D> {
     type DynamicType = String;
     type Scope = DynamicResourceScope;
 
@@ -186,14 +190,14 @@ impl<K: Resource> Resource for Decoded<K> {
     fn meta(&self) -> &ObjectMeta {
         match self {
             Self::Valid(object) => object.meta(),
-            Self::Invalid(meta, _) => meta,
+            Self::Invalid(meta, ..) => meta,
         }
     }
 
     fn meta_mut(&mut self) -> &mut ObjectMeta {
         match self {
             Self::Valid(object) => object.meta_mut(),
-            Self::Invalid(meta, _) => meta,
+            Self::Invalid(meta, ..) => meta,
         }
     }
 }
@@ -206,15 +210,6 @@ mod tests {
     use kube::ResourceExt;
     use kube::client::Body;
     use serde_json::json;
-
-    #[test]
-    fn only_an_objects_own_managed_fields_are_left_out() {
-        let object = |managed_fields| {
-            json!({"data": {"managedFields": "é"}, "metadata": {"managedFields": managed_fields, "name": "a"}}).to_string()
-        };
-        assert_eq!(without_managed_fields(&object(json!([{"manager": "]"}]))), object(json!(null)));
-        assert_eq!(without_managed_fields("{}"), "{}");
-    }
 
     #[tokio::test(start_paused = true)]
     async fn backoff_grows_only_while_nothing_succeeds() {

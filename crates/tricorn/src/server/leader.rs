@@ -108,6 +108,10 @@ impl LeaderComponents {
         let connect = move |user| connect(&api, user, term);
         let (manager, scheduler) = (connect(tricorn_controllers::manager_user()), connect(scheduler_user()));
         let informers = Informers::new(manager.clone(), stop.clone());
+        // Extenders are sent whole pods.
+        if !self.scheduler.has_extenders() {
+            informers.watch_compact_pods();
+        }
         let (recorder, recording) = Recorder::new(manager, "controllermanager", "", stop.clone());
         let (scheduler_recorder, scheduler_recording) = Recorder::new(scheduler.clone(), "default-scheduler", "", stop.clone());
         let controllers = tricorn_controllers::Environment {
