@@ -14,12 +14,11 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs the writers and counts the events. Each writer returns its number of writes; each watch yields its events' write times since
 /// `epoch`.
-pub(crate) async fn run<S, W>(pids: &[u32], epoch: Instant, watches: Vec<S>, writers: impl Iterator<Item = W>) -> Result<Measurement>
+pub(crate) async fn run<S, W>(run: Run, epoch: Instant, watches: Vec<S>, writers: impl Iterator<Item = W>) -> Result<Measurement>
 where
     S: Stream<Item = Result<Duration>> + Unpin + Send + 'static,
     W: Future<Output = Result<u64>> + Send + 'static,
 {
-    let run = Run::begin(pids);
     let mut writers: JoinSet<_> = writers.collect();
     let (total, expected) = channel(None);
     let reading = |(mut watch, expected)| async move { (read(&mut watch, epoch, expected).await, watch) };
@@ -101,13 +100,13 @@ mod tests {
         let ended = stream::iter([Ok(Duration::ZERO)]).boxed();
         let refused = stream::iter([Err(anyhow!("refused"))]).boxed();
         let writers = [1, 1].map(|written| async move { Ok(written) });
-        let found = run(&[], epoch, vec![all(), all(), ended, refused], writers.into_iter()).await.unwrap();
+        let found = run(Run::begin(&[]), epoch, vec![all(), all(), ended, refused], writers.into_iter()).await.unwrap();
         assert_eq!((found.operations, found.errors), (5, 2), "{found:?}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_watch_with_missing_events_times_out() {
-        let found = run(&[], Instant::now(), vec![stream::pending().boxed()], [async { Ok(1) }].into_iter()).await.unwrap();
+        let found = run(Run::begin(&[]), Instant::now(), vec![stream::pending().boxed()], [async { Ok(1) }].into_iter()).await.unwrap();
         assert_eq!(found.first_error.as_deref(), Some("events are missing"));
     }
 }

@@ -1,9 +1,10 @@
-//! Load generators and reports that compare Tricorn with etcd, kube-apiserver, kubelet, kube-proxy and CoreDNS: throughput, latency, CPU time
-//! and memory.
+//! Load generators and reports that compare Tricorn with etcd, upstream's control plane, kubelet, kube-proxy and CoreDNS: throughput,
+//! latency, CPU time and memory.
 //!
 //! Servers are observed only through their APIs and `/proc`. This crate must not depend on the store or any other component.
 
 pub mod api;
+pub mod cluster;
 pub mod compare;
 mod connect;
 pub mod dns;

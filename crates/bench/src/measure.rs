@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use crate::process::{Usage, usage, wait_until_idle};
+use crate::process::{Usage, usage, wait_until_idle_above};
 
 /// The result of one run of one workload.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -78,17 +78,28 @@ pub(crate) struct Run {
     start: Instant,
     before: Option<Usage>,
     pids: Vec<u32>,
+    background_cpu_share: f64,
 }
 
 impl Run {
     pub fn begin(pids: &[u32]) -> Self {
-        Self { before: usage(pids), pids: pids.to_vec(), start: Instant::now() }
+        Self { before: usage(pids), pids: pids.to_vec(), start: Instant::now(), background_cpu_share: 0.0 }
+    }
+
+    /// Sets the share of a core that the servers use even when they are idle.
+    pub fn with_background(self, background_cpu_share: f64) -> Self {
+        Self { background_cpu_share, ..self }
+    }
+
+    /// Like [`Self::end`], for operations that have no latency of their own.
+    pub async fn end_counted(self, operations: usize) -> Measurement {
+        self.end("", Tally { latencies: vec![0; operations], ..Tally::default() }).await
     }
 
     /// Stops the clock, then waits until the servers are idle to read their CPU time.
     pub async fn end(self, workload: &str, tally: Tally) -> Measurement {
         let seconds = self.start.elapsed().as_secs_f64();
-        let (after, idle) = (usage(&self.pids), wait_until_idle(&self.pids).await);
+        let (after, idle) = (usage(&self.pids), wait_until_idle_above(&self.pids, self.background_cpu_share).await);
         let operations = tally.latencies.len();
         // Operation counts fit in an f64's 53 bits.
         #[allow(clippy::cast_precision_loss)]

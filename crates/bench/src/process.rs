@@ -9,6 +9,8 @@ use nix::unistd::Pid;
 
 /// Servers are idle when they use less than this share of a core during one [`SAMPLE_INTERVAL`].
 const IDLE_CPU_SHARE: f64 = 0.15;
+/// Background work varies, and grows with the data: up to this many times its measured share still counts as idle.
+const BACKGROUND_MARGIN: f64 = 1.5;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(300);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -33,11 +35,17 @@ pub(crate) fn usage(pids: &[u32]) -> Option<Usage> {
 /// Waits until the processes are idle, because a store keeps working after its last response. Returns their usage, and false if the wait
 /// timed out.
 pub(crate) async fn wait_until_idle(pids: &[u32]) -> Option<(Usage, bool)> {
+    wait_until_idle_above(pids, 0.0).await
+}
+
+/// Like [`wait_until_idle`], for processes whose steady background work takes this share of a core.
+pub(crate) async fn wait_until_idle_above(pids: &[u32], background_cpu_share: f64) -> Option<(Usage, bool)> {
     let (deadline, mut before) = (Instant::now() + IDLE_TIMEOUT, usage(pids)?);
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         let now = usage(pids)?;
-        let is_idle = now.cpu.saturating_sub(before.cpu) < SAMPLE_INTERVAL.mul_f64(IDLE_CPU_SHARE);
+        let share = now.cpu.saturating_sub(before.cpu).div_duration_f64(SAMPLE_INTERVAL);
+        let is_idle = share < IDLE_CPU_SHARE + background_cpu_share * BACKGROUND_MARGIN;
         if is_idle || Instant::now() >= deadline {
             return Some((now, is_idle));
         }

@@ -84,7 +84,7 @@ fn ratio(values: Option<(f64, f64)>) -> String {
 
 // Memory sizes fit in an f64's 53 bits.
 #[allow(clippy::cast_precision_loss)]
-fn mebibytes(bytes: u64) -> f64 {
+pub(crate) fn mebibytes(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 

@@ -15,7 +15,7 @@ use tricorn_proto::etcdserverpb::watch_request::RequestUnion;
 use tricorn_proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 
 use crate::fan_out;
-use crate::measure::Measurement;
+use crate::measure::{Measurement, Run};
 use crate::workload::{Budget, Params, Schedule, key, value, with_timeout};
 
 /// Concurrent writers: enough to keep the servers busy, and few enough that the watches dominate the load.
@@ -35,7 +35,7 @@ pub(crate) async fn run(channels: &[Channel], pids: &[u32], watchers: usize, par
     let budget = Arc::new(Budget::new(params.until));
     let writers = channels.iter().cycle().take(WRITERS).enumerate();
     let writers = writers.map(|(number, channel)| write(KvClient::new(channel.clone()), number, epoch, budget.clone(), params));
-    fan_out::run(pids, epoch, watches, writers).await
+    fan_out::run(Run::begin(pids), epoch, watches, writers).await
 }
 
 /// Opens a stream with these watches. None of them may get an event before the last is created.

@@ -9,7 +9,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use super::ApiArgs;
 use super::objects::{Objects, OperationCounter};
 use crate::fan_out;
-use crate::measure::Measurement;
+use crate::measure::{Measurement, Run};
 
 /// Concurrent writers: enough to keep the servers busy, and few enough that the watches dominate the load.
 const WRITERS: usize = 8;
@@ -27,7 +27,7 @@ pub(super) async fn run(clients: &[Objects], args: &ApiArgs) -> Result<Measureme
     let epoch = Instant::now();
     let numbers = Arc::new(OperationCounter::up_to(args.watched_writes));
     let writers = writers.map(|objects| write(objects.clone(), numbers.clone(), args.total.max(1), epoch));
-    fan_out::run(&args.pids, epoch, watches, writers).await
+    fan_out::run(Run::begin(&args.pids), epoch, watches, writers).await
 }
 
 /// Patches objects with the current time since `epoch`, and returns the number of writes.
