@@ -1,13 +1,15 @@
-//! Dynamic admission: the webhooks and policies that are configured through the API. They run after the built-in plugins of each phase.
+//! Dynamic admission: the webhooks and policies that are configured through the API or in files. They run after the built-in plugins of each phase.
 
 mod configurations;
 mod dispatch;
+mod manifests;
 mod metrics;
 mod policy;
 mod webhook;
 
 pub(crate) use configurations::Configurations;
 pub(crate) use dispatch::Dispatch;
+pub use manifests::AdmissionManifests;
 pub(crate) use metrics::AdmissionMetrics;
 pub(crate) use policy::check_param_access;
 
@@ -26,7 +28,7 @@ use tricorn_admission::{AdmissionAttributes, Chain, ClusterReader, Phase, Plugin
 use tricorn_meta::Status;
 use webhook::{MutatingWebhooks, ValidatingWebhooks};
 
-/// The group of webhook configurations, policies and bindings. They are exempt from dynamic admission, so a broken one can be repaired.
+/// The group of webhook configurations, policies and bindings. Only those from files see them, so a broken stored one can be repaired.
 const CONFIGURATION_GROUP: &str = "admissionregistration.k8s.io";
 
 /// The webhooks or the policies of one phase.
@@ -51,6 +53,7 @@ pub(crate) struct DynamicAdmission {
     pub metrics: Arc<AdmissionMetrics>,
     mutating: Vec<Box<dyn DynamicPlugin>>,
     validating: Vec<Box<dyn DynamicPlugin>>,
+    has_manifests: bool,
 }
 
 /// What one mutating plugin remembers between the rounds of a request.
@@ -62,26 +65,36 @@ struct Progress {
 }
 
 impl DynamicAdmission {
-    pub(crate) fn new(storage: Arc<Storage>, egress: &Arc<Egress>, selection: &PluginSelection) -> Self {
+    pub(crate) fn new(storage: Arc<Storage>, egress: &Arc<Egress>, selection: &PluginSelection, manifests: &AdmissionManifests) -> Self {
         // Policies come before webhooks.
-        let mut mutating: Vec<Box<dyn DynamicPlugin>> =
-            vec![Box::new(MutatingPolicies::new(&storage)), Box::new(MutatingWebhooks::new(&storage.registry, egress))];
-        let mut validating: Vec<Box<dyn DynamicPlugin>> =
-            vec![Box::new(ValidatingPolicies::new(&storage)), Box::new(ValidatingWebhooks::new(&storage.registry, egress))];
+        let mut mutating: Vec<Box<dyn DynamicPlugin>> = vec![
+            Box::new(MutatingPolicies::new(&storage, manifests)),
+            Box::new(MutatingWebhooks::new(&storage.registry, egress, manifests)),
+        ];
+        let mut validating: Vec<Box<dyn DynamicPlugin>> = vec![
+            Box::new(ValidatingPolicies::new(&storage, manifests)),
+            Box::new(ValidatingWebhooks::new(&storage.registry, egress, manifests)),
+        ];
         for plugins in [&mut mutating, &mut validating] {
             plugins.retain(|plugin| selection.is_enabled(plugin.name()));
         }
-        Self { storage, metrics: Arc::new(AdmissionMetrics::new()), mutating, validating }
+        Self { storage, metrics: Arc::new(AdmissionMetrics::new()), mutating, validating, has_manifests: !manifests.is_empty() }
     }
 
     /// Whether any mutating policy or webhook may apply to the request.
     pub(crate) fn may_mutate(&self, request: &AdmissionAttributes<'_>) -> bool {
-        may_apply(&self.mutating, request)
+        self.may_apply(&self.mutating, request)
     }
 
     /// Whether any validating policy or webhook may apply to the request.
     pub(crate) fn may_validate(&self, request: &AdmissionAttributes<'_>) -> bool {
-        may_apply(&self.validating, request)
+        self.may_apply(&self.validating, request)
+    }
+
+    fn may_apply(&self, plugins: &[Box<dyn DynamicPlugin>], request: &AdmissionAttributes<'_>) -> bool {
+        plugins.iter().any(|plugin| !plugin.is_idle())
+            && (self.has_manifests || request.resource.group != CONFIGURATION_GROUP)
+            && !is_review(request)
     }
 
     /// Runs the mutating policies and webhooks. If they change the object, runs `chain` and those that ask for it once more.
@@ -166,8 +179,4 @@ fn normalized(object: &Value) -> Value {
 fn is_review(request: &AdmissionAttributes<'_>) -> bool {
     matches!(request.resource.group.as_str(), "authentication.k8s.io" | "authorization.k8s.io")
         && request.resource.resource.ends_with("reviews")
-}
-
-fn may_apply(plugins: &[Box<dyn DynamicPlugin>], request: &AdmissionAttributes<'_>) -> bool {
-    plugins.iter().any(|plugin| !plugin.is_idle()) && request.resource.group != CONFIGURATION_GROUP && !is_review(request)
 }

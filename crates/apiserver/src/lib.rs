@@ -47,6 +47,7 @@ mod tasks;
 #[cfg(test)]
 mod testing;
 
+pub use admission::AdmissionManifests;
 pub use audit::{Audit, AuditLog, AuditMode, AuditWebhook, RotatedFile, Rotation};
 pub use auth::RevokedCertificates;
 pub use auth::{Authentication, AuthenticationOptions, AuthorizationOptions, Authorizers, OidcOptions, TokenAuthenticator, UNJOINED_EXTRA};

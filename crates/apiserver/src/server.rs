@@ -4,6 +4,7 @@
 
 pub(crate) mod chain;
 mod config;
+mod debug_pages;
 mod health;
 mod listener;
 mod local;
@@ -13,6 +14,7 @@ pub use config::{ApiServerConfig, ExtensionAuthorities, FrontProxy, TokenOptions
 pub use listener::Listening;
 pub use local::LocalService;
 
+use crate::admission::AdmissionManifests;
 use crate::aggregator::{Aggregator, front_proxy};
 use crate::allocator::{self, AllocatorConfig, ServiceAllocator};
 use crate::apiextensions::{CustomResources, controller};
@@ -22,6 +24,7 @@ use crate::auth::{Authentication, Authenticator, Authorization, authorization};
 use crate::bootstrap::{self, Bootstrap, BootstrapConfig};
 use crate::discovery::openapi::OpenApi;
 use crate::egress::Egress;
+use crate::filters::impersonation::Impersonation;
 use crate::filters::limits::Limits;
 use crate::flowcontrol;
 use crate::metrics::{self, Metrics, MetricsSource};
@@ -53,6 +56,7 @@ pub(crate) struct Server {
     pub bootstrap: Arc<Bootstrap>,
     pub limits: Limits,
     pub metrics: Metrics,
+    impersonation: Impersonation,
     openapi: OpenApi,
     /// One permit for each open connection.
     connections: Arc<Semaphore>,
@@ -95,7 +99,8 @@ impl Server {
             }),
             runtime_config: config.runtime_config.clone(),
         };
-        let admission = Admission::new(storage.clone(), authorization.clone(), &egress, &config.admission_plugins);
+        let admission =
+            Admission::new(storage.clone(), authorization.clone(), &egress, &config.admission_plugins, &config.admission_manifests);
         let pipeline = Arc::new(WritePipeline::new(storage.clone(), authorization.clone(), admission, Arc::new(allocator)));
         let resources = Resources {
             pipeline: pipeline.clone(),
@@ -125,6 +130,7 @@ impl Server {
                 config.max_long_running_requests,
             ),
             metrics: Metrics::new(),
+            impersonation: Impersonation::default(),
             openapi: OpenApi::default(),
             connections: Arc::new(Semaphore::new(config.max_connections)),
             withdrawn_address: Default::default(),
@@ -142,6 +148,7 @@ impl Server {
         let mut tasks = Tasks::new(self.stop.clone());
         let registry = self.storage.registry.clone();
         tasks.spawn("authentication configuration", &self.config.authentication, Authentication::run);
+        tasks.spawn("admission manifests", &self.config.admission_manifests, AdmissionManifests::run);
         authorization::spawn(&self.authorization, &registry, &mut tasks);
         tasks.spawn("custom resources", &self.custom_resources, controller::run);
         tasks.spawn("aggregator", &self.aggregator, Aggregator::run);
@@ -189,6 +196,7 @@ impl Server {
         let id = bootstrap::lease_name(&self.config.name);
         self.config.authentication.register(&mut all, &id);
         self.config.authorizers.register(&mut all, &id);
+        self.config.admission_manifests.register(&mut all, &id);
         tricorn_client::register_metrics(&mut all);
         metrics::register_storage_and_build(&self.storage, &mut all);
         metrics::render(all)

@@ -72,6 +72,8 @@ pub struct KubeletConfig {
     pub max_pods: u32,
     /// gitVersion to report, such as `v1.37.0+tricorn0.1.0`.
     pub version: String,
+    /// What `/flagz` shows. It must hold no secret.
+    pub flags: BTreeMap<String, String>,
     /// The parent cgroup of all pods, relative to the hierarchy's root. Each kubelet needs its own: kubelets that shared one would clean
     /// up each other's pods.
     pub cgroup_parent: String,
@@ -135,6 +137,7 @@ impl KubeletConfig {
             register: true,
             max_pods: 110,
             version: format!("v1.37.0+tricorn{}", env!("CARGO_PKG_VERSION")),
+            flags: BTreeMap::new(),
             cgroup_parent: format!("/tricorn/{node_name}"),
             runtime_endpoint: None,
             run_dir: root_dir.join("run"),

@@ -69,6 +69,8 @@ pub struct Context {
     pub runtime: RuntimeInfo,
     /// The pod workers.
     pub pods: Pods,
+    /// Signals that a pod may have been added, changed or removed.
+    pub pod_changes: watch::Sender<()>,
     /// Services, mirror pods and checkpoints.
     pub sources: Sources,
     /// What the pods hold, and their cgroups.
@@ -115,6 +117,7 @@ impl Context {
             resources: ResourceManager::new(&config, machine, runtime.cgroup_driver)?,
             user_namespaces: UserNamespaces::new(&config)?,
             pods: Pods::default(),
+            pod_changes: watch::Sender::default(),
             stats: Stats::default(),
             eviction: EvictionManager::default(),
             image_gc: ImageGc::default(),

@@ -72,6 +72,7 @@ impl Kubelet {
         let server = server::Server::bind(context.clone()).await?;
         let mut tasks = JoinSet::new();
         tasks.spawn(server.run(stop.clone()));
+        tasks.spawn(supervised("pods API", &context, &stop, server::pods_api::run));
         tasks.spawn(supervised("node status", &context, &stop, node::run));
         tasks.spawn(supervised("node lease", &context, &stop, node::lease::run));
         tasks.spawn(supervised("sources", &context, &stop, sources::run));

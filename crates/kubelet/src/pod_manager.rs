@@ -273,6 +273,7 @@ impl PodManager {
         let handle = Arc::new(WorkerHandle::start(self.context.clone(), pod.clone(), self.workers_stop.clone()));
         pods.insert(uid.clone(), handle.clone());
         drop(pods);
+        self.context.pod_changes.send_replace(());
         self.save_checkpoint(&uid, handle.clone());
         if self.inventory.has_ready_sandbox(&uid) && !spec::is_terminal(&pod) {
             let context = self.context.clone();
@@ -331,6 +332,7 @@ impl PodManager {
                 self.context.sources.mirrors.send_modify(|mirrors| mirrors.remove_static_pod(&uid));
             }
         }
+        self.context.pod_changes.send_replace(());
         self.awaits_worker = false;
         std::mem::take(&mut self.reappeared).into_values().for_each(|pod| self.update_pod(pod));
         self.sync_static_pods();

@@ -1,15 +1,18 @@
 //! The kubelet's HTTPS server on port 10250: health, pods, logs, metrics, and streams to containers.
 //!
-//! This file accepts connections. `routes` lists the endpoints.
+//! This file accepts connections. `routes` lists the endpoints. `pods_api` is a separate server, on a Unix socket.
 
 mod auth;
 mod configz;
 mod container_logs;
+mod debug_pages;
 mod error;
 mod local_volumes;
 mod metrics;
 mod node_logs;
+pub(crate) mod pods_api;
 mod routes;
+pub(crate) mod socket;
 mod state;
 mod stream;
 mod tunnel;

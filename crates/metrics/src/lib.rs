@@ -1,7 +1,8 @@
-//! Prometheus text output for every `/metrics` endpoint, and the standard `process_*` metrics.
+//! Prometheus text output for every `/metrics` endpoint, the standard `process_*` metrics, and `/statusz` and `/flagz`.
 //!
 //! Components register their series in a `prometheus_client` registry. This crate depends on no other Tricorn crate.
 
+pub mod debug_pages;
 mod process;
 
 use std::fmt;

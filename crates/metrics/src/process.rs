@@ -15,24 +15,37 @@ pub fn register_process_metrics(registry: &mut Registry) {
     registry.register_collector(Box::new(Process));
 }
 
+/// When this process started, in seconds since the Unix epoch.
+pub(crate) fn start_time() -> Option<f64> {
+    Some(number_after("/proc/stat", "btime")? + stat_field(&read("/proc/self/stat"), 22)? / TICKS_PER_SECOND)
+}
+
+fn read(file: &str) -> String {
+    std::fs::read_to_string(file).unwrap_or_default()
+}
+
+fn number_after(file: &str, name: &str) -> Option<f64> {
+    read(file).split_once(name)?.1.split_whitespace().next()?.parse().ok()
+}
+
+/// Fields are numbered as in proc_pid_stat(5). Field 2 is the command name, which may contain spaces and parentheses.
+fn stat_field(stat: &str, number: usize) -> Option<f64> {
+    stat.rsplit_once(')')?.1.split_whitespace().nth(number - 3)?.parse().ok()
+}
+
 #[derive(Debug)]
 struct Process;
 
 impl Collector for Process {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
-        let read = |file: &str| std::fs::read_to_string(file).unwrap_or_default();
-        let number_after = |file: &str, name: &str| read(file).split_once(name)?.1.split_whitespace().next()?.parse::<f64>().ok();
         let stat = read("/proc/self/stat");
-        // Fields are numbered as in proc_pid_stat(5). Field 2 is the command name, which may contain spaces and parentheses.
-        let field = |number: usize| stat.rsplit_once(')')?.1.split_whitespace().nth(number - 3)?.parse::<f64>().ok();
-
+        let field = |number| stat_field(&stat, number);
         if let Some((user, system)) = field(14).zip(field(15)) {
             let cpu = encoder.encode_descriptor("process_cpu_seconds", "User and system CPU time", None, MetricType::Counter)?;
             ConstCounter::new((user + system) / TICKS_PER_SECOND).encode(cpu)?;
         }
-        let start = number_after("/proc/stat", "btime").zip(field(22)).map(|(boot, ticks)| boot + ticks / TICKS_PER_SECOND);
         let gauges = [
-            ("process_start_time_seconds", "Start time since the Unix epoch", start),
+            ("process_start_time_seconds", "Start time since the Unix epoch", start_time()),
             ("process_resident_memory_bytes", "Resident memory", number_after("/proc/self/status", "VmRSS:").map(|kib| kib * 1024.0)),
             ("process_virtual_memory_bytes", "Virtual memory", field(23)),
             ("process_open_fds", "Open file descriptors", std::fs::read_dir("/proc/self/fd").ok().map(|open| open.count() as f64)),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::process::signals;
+use crate::process::{flags, signals};
 use crate::version::GIT_VERSION;
 use crate::{commands, config_file, etcd, logging};
 
@@ -141,6 +141,7 @@ pub fn main() -> ExitCode {
     let parsed = config_file::parse(command, line.arguments).and_then(|settings| {
         settings.problems.iter().for_each(|problem| eprintln!("tricorn: warning: {problem}"));
         logging::warn_at_start(settings.unused);
+        flags::record(&Cli::command(), &settings.matches);
         Ok(Cli::from_arg_matches(&settings.matches)?)
     });
     let cli = match parsed.map_err(anyhow::Error::downcast::<clap::Error>) {
@@ -196,6 +197,21 @@ mod tests {
         for command in ["server", "agent", "etcd", "up"] {
             let parses = |format| Cli::try_parse_from(["tricorn", command, "--log-format", format]).is_ok();
             assert_eq!(["text", "json", "console", "xml"].map(parses), [true, true, true, false], "{command}");
+        }
+    }
+
+    #[test]
+    fn flagz_shows_values_and_defaults_but_no_secret() {
+        for (role, address) in [("server", "--join"), ("agent", "--server")] {
+            let line = ["tricorn", role, "--name=a", "--token=swordfish", address, "https://user:swordfish@a:6443", "--node-label=a=1"];
+            let shown = flags::without_secrets(&Cli::command(), &Cli::command().get_matches_from(line));
+            assert_eq!(["name", "node-label", "max-pods", "token"].map(|flag| &shown[flag]), ["a", "a=1", "110", "CLASSIFIED"]);
+            assert!(!format!("{shown:?}").contains("swordfish"), "{shown:?}");
+            // A new flag that takes a secret needs `hide_env_values`.
+            for (flag, value) in &shown {
+                let is_secret = ["token", "secret", "password", "key", "credentials"].iter().any(|word| flag.ends_with(word));
+                assert!(!is_secret || value == "CLASSIFIED", "{flag}");
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! The process and its machine: allocator, signals, resource limits, host identity and the lock on the data directory.
 
 pub mod allocator;
+pub mod flags;
 pub mod host;
 pub mod lock;
 pub mod memory;

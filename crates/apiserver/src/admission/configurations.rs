@@ -70,8 +70,12 @@ impl<T> Configurations<T> {
         self.cache.get().and_then(|cache| cache.generation()) == Some(self.empty_generation.load(Ordering::Relaxed))
     }
 
-    /// Returns the current objects. If the watch cache does not deliver them in time, the error rejects `request`.
+    /// Returns the current objects, or none for a request about a configuration.
+    /// If the watch cache does not deliver them in time, the error rejects `request`.
     pub(crate) async fn load(&self, request: &AdmissionAttributes<'_>) -> Result<Arc<Compiled<T>>, Status> {
+        if request.resource.group == CONFIGURATION_GROUP {
+            return Ok(Arc::new(Compiled { generation: 0, entries: Vec::new() }));
+        }
         let cache = self.cache.get_or_init(|| self.registry.cache(&self.resource));
         if let Some(current) = self.current.load_full().filter(|current| cache.generation() == Some(current.generation)) {
             return Ok(current);

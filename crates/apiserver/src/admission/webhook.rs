@@ -7,8 +7,9 @@ mod validating;
 pub(super) use mutating::MutatingWebhooks;
 pub(super) use validating::ValidatingWebhooks;
 
+use super::manifests::FromFiles;
 use super::metrics::CallOutcome;
-use super::{Configurations, Dispatch, policy};
+use super::{AdmissionManifests, Configurations, Dispatch, policy};
 use crate::egress::{Egress, WebhookClient, WebhookError};
 use crate::{blocking, object_meta};
 use review::{EncodedRequest, ReviewVersion, Verdict};
@@ -16,7 +17,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tricorn_admission::expression::{Input, MatchConditions};
-use tricorn_admission::{Matched, Matcher, Phase};
+use tricorn_admission::{AdmissionAttributes, Matched, Matcher, Phase};
 use tricorn_meta::Status;
 use tricorn_meta::json::{list, text};
 use tricorn_registry::Registry;
@@ -44,17 +45,37 @@ struct Webhook {
 }
 
 /// The webhooks of all configurations of a phase.
-fn configurations(registry: &Registry, egress: &Arc<Egress>, phase: Phase) -> Configurations<Vec<Webhook>> {
-    let plural = match phase {
-        Phase::Mutating => "mutatingwebhookconfigurations",
-        Phase::Validating => "validatingwebhookconfigurations",
-    };
-    let egress = egress.clone();
-    Configurations::new(registry, plural, move |configuration: &Value| {
-        let name = object_meta::text(configuration, "name");
-        let webhooks = list(configuration, "webhooks").iter().enumerate();
-        webhooks.map(|(index, webhook)| Webhook::compile(&egress, phase, name, index, webhook)).collect()
-    })
+struct WebhookSource {
+    files: Option<FromFiles<Vec<Webhook>>>,
+    stored: Configurations<Vec<Webhook>>,
+}
+
+impl WebhookSource {
+    fn new(registry: &Registry, egress: &Arc<Egress>, manifests: &AdmissionManifests, phase: Phase) -> Self {
+        let (kind, plural) = match phase {
+            Phase::Mutating => ("MutatingWebhookConfiguration", "mutatingwebhookconfigurations"),
+            Phase::Validating => ("ValidatingWebhookConfiguration", "validatingwebhookconfigurations"),
+        };
+        let egress = egress.clone();
+        let compile = move |configuration: &Value| -> Vec<Webhook> {
+            let name = object_meta::text(configuration, "name");
+            let webhooks = list(configuration, "webhooks").iter().enumerate();
+            webhooks.map(|(index, webhook)| Webhook::compile(&egress, phase, name, index, webhook)).collect()
+        };
+        let stored = Configurations::new(registry, plural, compile.clone());
+        Self { files: manifests.compiled(kind, move |all| all.iter().flat_map(&compile).collect()), stored }
+    }
+
+    /// Whether it is certain that there are none.
+    fn is_empty(&self) -> bool {
+        self.files.is_none() && self.stored.is_empty()
+    }
+
+    /// The webhooks that the request must pass, those from files first.
+    async fn load(&self, request: &AdmissionAttributes<'_>) -> Result<Vec<Arc<Vec<Webhook>>>, Status> {
+        let stored = self.stored.load(request).await?;
+        Ok(self.files.iter().map(FromFiles::load).chain(stored.iter().cloned()).collect())
+    }
 }
 
 /// Why a call did not admit the request.

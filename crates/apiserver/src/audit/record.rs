@@ -56,6 +56,8 @@ struct Event {
     user: UserInfo,
     #[serde(skip_serializing_if = "Option::is_none")]
     impersonated_user: Option<UserInfo>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    authentication_metadata: Option<Value>,
     #[serde(rename = "sourceIPs", skip_serializing_if = "Vec::is_empty")]
     source_ips: Vec<IpAddr>,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -131,6 +133,7 @@ impl Record {
             verb: truncate(&info.verb),
             user: user.clone(),
             impersonated_user: None,
+            authentication_metadata: None,
             source_ips: addresses(headers, peer),
             user_agent: truncate(&agent.unwrap_or_default()),
             object_ref: Map::new(),
@@ -149,9 +152,11 @@ impl Record {
         Self { audit, outcome, event: Mutex::new(event) }
     }
 
-    /// Records the impersonated user.
-    pub(crate) fn impersonates(&self, user: &UserInfo) {
-        self.event.lock().impersonated_user = Some(user.clone());
+    /// Records the impersonated user, and the constrained verb that allowed it.
+    pub(crate) fn impersonates(&self, user: &UserInfo, constraint: Option<&str>) {
+        let mut event = self.event.lock();
+        event.impersonated_user = Some(user.clone());
+        event.authentication_metadata = constraint.map(|verb| json!({"impersonationConstraint": verb}));
     }
 
     /// Adds an annotation. The first value of a key wins.

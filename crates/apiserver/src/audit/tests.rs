@@ -84,6 +84,17 @@ async fn every_request_gets_exactly_one_final_event() {
 }
 
 #[tokio::test]
+async fn only_constrained_impersonation_is_recorded_with_its_verb() {
+    let audited = Audited::start("level: Metadata, omitStages: [RequestReceived]", AuditMode::Blocking, true).await;
+    for (group, expected) in [("a", json!({"impersonationConstraint": "impersonate:user-info"})), ("system:masters", Value::Null)] {
+        audited.api.request(Request::get(MAPS).header("impersonate-user", "bob").header("impersonate-group", group), "").await;
+        let [event] = &audited.events().await[..] else { panic!("one request, one event") };
+        assert_eq!((&event["impersonatedUser"]["username"], &event["authenticationMetadata"]), (&json!("bob"), &expected));
+    }
+    audited.api.stop().await;
+}
+
+#[tokio::test]
 async fn clients_cannot_hide_a_body_or_forge_the_object_ref() {
     let audited = Audited::start("level: Request, omitStages: [RequestReceived]", AuditMode::Batch, true).await;
     let padded = format!("{{metadata: {{name: a}}, data: {{a: swordfish}}, padding: \"{}\"}}", r"\0".repeat(1_000_000));

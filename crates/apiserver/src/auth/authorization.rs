@@ -137,7 +137,8 @@ fn require_allowed(attributes: &Attributes<'_>, outcome: &Outcome) -> Result<(),
     }
 }
 
-fn attributes(context: &RequestContext) -> Attributes<'_> {
+/// The attributes of a request.
+pub(crate) fn attributes(context: &RequestContext) -> Attributes<'_> {
     let info = &context.info;
     if !info.is_resource {
         return Attributes::path(&context.user, &info.verb, &info.path);

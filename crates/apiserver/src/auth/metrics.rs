@@ -6,7 +6,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
-use prometheus_client::registry::Registry;
+use prometheus_client::registry::{Metric, Registry};
 use std::sync::atomic::AtomicU64;
 
 const AUTHENTICATION_RESULTS: [&str; 3] = ["success", "failure", "error"];
@@ -120,7 +120,7 @@ impl AuthorizationMetrics {
     }
 }
 
-pub(super) struct ReloadMetrics {
+pub(crate) struct ReloadMetrics {
     reloads: Family<Labels<1>, Counter>,
     timestamps: Family<Labels<1>, Gauge>,
     /// Of the text that is in effect.
@@ -133,7 +133,7 @@ impl ReloadMetrics {
     }
 
     /// Records a reload that applied `text`, or that failed.
-    pub(super) fn record(&self, text: Option<&str>) {
+    pub(crate) fn record(&self, text: Option<&str>) {
         let status = labels([("status", success_label(text.is_some()))]);
         self.reloads.get_or_create(&status).inc();
         self.timestamps.get_or_create(&status).set(object_meta::now().seconds());
@@ -144,11 +144,35 @@ impl ReloadMetrics {
 
     /// `subject` is `authentication` or `authorization`.
     pub(super) fn register(&self, all: &mut Registry, subject: &str, server_id: &str) {
-        let all = of_server(all.sub_registry_with_prefix(format!("apiserver_{subject}_config_controller")), server_id);
-        all.register("automatic_reloads", "Reloads of the configuration file", self.reloads.clone());
-        all.register("automatic_reload_last_timestamp_seconds", "When the configuration file was last reloaded", self.timestamps.clone());
         let info = Family::<Labels<1>, Gauge>::default();
         info.get_or_create(&labels([("hash", &self.hash.lock())])).set(1);
-        all.register("last_config_info", "The hash of the configuration that is in effect", info);
+        register_reloads(all, subject, server_id, self.reloads.clone(), self.timestamps.clone(), info);
     }
+
+    /// Registers the metrics of several files as one family each, with the label `plugin`.
+    pub(crate) fn register_by_plugin<'a>(
+        each: impl Iterator<Item = (&'a str, &'a Self)>,
+        all: &mut Registry,
+        subject: &str,
+        server_id: &str,
+    ) {
+        let reloads = Family::<Labels<2>, Counter>::default();
+        let (timestamps, info) = (Family::<Labels<2>, Gauge>::default(), Family::<Labels<2>, Gauge>::default());
+        for (plugin, metrics) in each {
+            for status in [true, false].map(success_label) {
+                let (own, merged) = (labels([("status", status)]), labels([("plugin", plugin), ("status", status)]));
+                reloads.get_or_create(&merged).inc_by(metrics.reloads.get_or_create(&own).get());
+                timestamps.get_or_create(&merged).set(metrics.timestamps.get_or_create(&own).get());
+            }
+            info.get_or_create(&labels([("plugin", plugin), ("hash", &metrics.hash.lock())])).set(1);
+        }
+        register_reloads(all, subject, server_id, reloads, timestamps, info);
+    }
+}
+
+fn register_reloads(all: &mut Registry, subject: &str, server_id: &str, reloads: impl Metric, timestamps: impl Metric, info: impl Metric) {
+    let all = of_server(all.sub_registry_with_prefix(format!("apiserver_{subject}_config_controller")), server_id);
+    all.register("automatic_reloads", "Reloads of the configuration file", reloads);
+    all.register("automatic_reload_last_timestamp_seconds", "When the configuration file was last reloaded", timestamps);
+    all.register("last_config_info", "The hash of the configuration that is in effect", info);
 }

@@ -1,43 +1,67 @@
 //! User impersonation through the `Impersonate-*` headers.
 
-use crate::auth::authentication::split_service_account_name;
-use crate::auth::{Authorization, IN_PROCESS_EXTRA};
+mod modes;
+#[cfg(test)]
+mod tests;
+
+use crate::auth::{Authorization, IN_PROCESS_EXTRA, authorization};
 use crate::context::RequestContext;
 use http::{HeaderMap, HeaderValue};
-use std::collections::BTreeMap;
+use modes::Mode;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use tricorn_authz::Attributes;
 use tricorn_meta::{Status, UserInfo};
 
 const GROUP: &str = "impersonate-group";
 const EXTRA_PREFIX: &str = "impersonate-extra-";
+const MAX_REMEMBERED_USERS: usize = 10_000;
 
-/// Returns the user to impersonate after authorizing each of its attributes, or `None` if the request does not impersonate.
-pub(crate) async fn impersonated(authorization: &Authorization, context: &RequestContext) -> Result<Option<Arc<UserInfo>>, Status> {
-    let Some(requested) = requested(&context.headers)? else { return Ok(None) };
-    for permission in required_permissions(&context.user, &requested) {
-        let outcome = Box::pin(authorization.authorize(&permission)).await?;
-        if !outcome.allowed() {
-            return Err(permission.forbidden(outcome.reason()));
-        }
-    }
-    Ok(Some(Arc::new(with_implied_groups(requested))))
+/// The user that a request acts as.
+pub(crate) struct Impersonated {
+    pub user: Arc<UserInfo>,
+    /// The verb that allowed it, unless that is the unconstrained `impersonate`.
+    pub constraint: Option<&'static str>,
 }
 
-/// The permissions that `user` needs to act as `requested`.
-fn required_permissions<'a>(user: &'a UserInfo, requested: &'a UserInfo) -> Vec<Attributes<'a>> {
-    let core = |resource, name| Attributes { name, api_version: "", ..Attributes::resource(user, "impersonate", "", resource) };
-    let other = |resource, name| Attributes { api_group: "authentication.k8s.io", api_version: "v1", ..core(resource, name) };
-    let mut all = vec![match split_service_account_name(&requested.name) {
-        Some((namespace, name)) => Attributes { namespace, ..core("serviceaccounts", name) },
-        None => core("users", &requested.name),
-    }];
-    all.extend(requested.groups.iter().map(|group| core("groups", group)));
-    all.extend((!requested.uid.is_empty()).then(|| other("uids", &requested.uid)));
-    for (key, values) in &requested.extra {
-        all.extend(values.iter().map(|value| Attributes { subresource: key, ..other("userextras", value) }));
+/// Authorizes impersonation.
+#[derive(Default)]
+pub(crate) struct Impersonation {
+    /// The mode that last worked, by the hash of the requester's name. It only changes the order of the modes, so a collision is harmless.
+    last_modes: Mutex<HashMap<u64, Mode>>,
+    hasher: RandomState,
+}
+
+impl Impersonation {
+    /// Returns the user to impersonate if any mode allows it, or else the first refusal. `None` if the request does not impersonate.
+    pub(crate) async fn authorize(&self, authorization: &Authorization, context: &RequestContext) -> Result<Option<Impersonated>, Status> {
+        let Some(wanted) = requested(&context.headers)? else { return Ok(None) };
+        let (request, key) = (authorization::attributes(context), self.hasher.hash_one(&context.user.name));
+        let last = self.last_modes.lock().get(&key).copied();
+        let mut modes = Mode::ALL.to_vec();
+        modes.retain(|mode| mode.applies(&context.user, &wanted));
+        modes.sort_by_key(|mode| Some(*mode) != last);
+        let mut refusal = None;
+        for mode in modes {
+            match Box::pin(mode.authorize(authorization, &request, &wanted)).await {
+                Ok(()) => {
+                    self.remember(key, mode);
+                    return Ok(Some(Impersonated { user: Arc::new(mode.with_implied_groups(wanted)), constraint: mode.constraint() }));
+                }
+                Err(status) => refusal = refusal.or(Some(status)),
+            }
+        }
+        Err(refusal.unwrap_or_else(|| Status::internal("no impersonation mode applies")))
     }
-    all
+
+    fn remember(&self, key: u64, mode: Mode) {
+        let mut last_modes = self.last_modes.lock();
+        if last_modes.len() >= MAX_REMEMBERED_USERS {
+            last_modes.clear();
+        }
+        last_modes.insert(key, mode);
+    }
 }
 
 fn requested(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
@@ -66,41 +90,4 @@ fn requested(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
 /// Decodes a header value. Ignoring an undecodable one would run the request with the sender's full permissions.
 fn text(name: &str, value: &HeaderValue) -> Result<String, Status> {
     String::from_utf8(value.as_bytes().to_vec()).map_err(|_| Status::bad_request(format!("the header {name} is not UTF-8")))
-}
-
-/// Adds the groups that authenticating as this user would have added.
-fn with_implied_groups(mut user: UserInfo) -> UserInfo {
-    if user.groups.is_empty()
-        && let Some((namespace, name)) = split_service_account_name(&user.name)
-    {
-        user.groups = UserInfo::service_account(namespace, name).groups;
-    }
-    // Impersonating an unauthenticated user must not add `system:authenticated`.
-    let is_unknown = user.name == "system:anonymous" || user.in_group("system:unauthenticated");
-    let group = if is_unknown { "system:unauthenticated" } else { "system:authenticated" };
-    if !user.in_group(group) {
-        user.groups.push(group.to_owned());
-    }
-    user
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-    use http::header::HeaderName;
-
-    #[test]
-    fn non_ascii_headers_are_not_ignored() {
-        for name in ["impersonate-user", "impersonate-uid", GROUP, "impersonate-extra-team"] {
-            let with = |value: &[u8]| {
-                let mut headers = HeaderMap::from_iter([(HeaderName::from_static("impersonate-user"), HeaderValue::from_static("eve"))]);
-                headers.insert(HeaderName::from_static(name), HeaderValue::from_bytes(value).unwrap());
-                requested(&headers)
-            };
-            let UserInfo { name: user, uid, groups, extra } = with("zoë".as_bytes()).unwrap().unwrap();
-            assert!([user, uid].iter().chain(&groups).chain(extra.values().flatten()).any(|text| text == "zoë"), "{name}");
-            assert_eq!(with(b"\xff").unwrap_err().code(), 400, "{name}");
-        }
-    }
 }

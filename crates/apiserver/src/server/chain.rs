@@ -192,8 +192,8 @@ async fn audit_and_impersonate(server: &Server, context: &mut RequestContext) ->
     if let Some(record) = &context.audit {
         Box::pin(record.received()).await?;
     }
-    if let Some(user) = impersonation::impersonated(&server.authorization, context).await? {
-        context.with_audit(|record| record.impersonates(&user));
+    if let Some(impersonation::Impersonated { user, constraint }) = server.impersonation.authorize(&server.authorization, context).await? {
+        context.with_audit(|record| record.impersonates(&user, constraint));
         context.user = user;
     }
     Ok(())

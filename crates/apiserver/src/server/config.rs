@@ -1,10 +1,12 @@
 //! The API server's configuration.
 
+use crate::admission::AdmissionManifests;
 use crate::audit::Audit;
 use crate::auth::{Authentication, Authorizers, RevokedCertificates, TokenAuthenticator};
 use crate::filters::cors::AllowedOrigin;
 use crate::handlers::RuntimeConfig;
 use ipnet::IpNet;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,6 +91,10 @@ pub struct ApiServerConfig {
     pub resource_metrics: bool,
     /// Which admission plugins run.
     pub admission_plugins: PluginSelection,
+    /// The webhooks and policies that come from files.
+    pub admission_manifests: Arc<AdmissionManifests>,
+    /// What `/flagz` shows. It must hold no secret.
+    pub flags: BTreeMap<String, String>,
     /// The audit policy and backends, if auditing is on.
     pub audit: Option<Arc<Audit>>,
     /// The origins that CORS allows.
@@ -147,6 +153,8 @@ impl ApiServerConfig {
             runtime_config: RuntimeConfig::default(),
             resource_metrics: true,
             admission_plugins: PluginSelection::default(),
+            admission_manifests: Arc::default(),
+            flags: BTreeMap::new(),
             audit: None,
             cors_allowed_origins: Vec::new(),
             goaway_chance: 0.0,

@@ -1,6 +1,6 @@
 //! Routes an authorized request by its path: to a resource, discovery, OpenAPI, health or metrics.
 
-use super::{Server, health};
+use super::{Server, debug_pages, health};
 use crate::codec::respond;
 use crate::context::RequestContext;
 use crate::discovery::{self, Served, openapi, version};
@@ -110,6 +110,8 @@ fn path(server: &Server, context: &RequestContext) -> HandlerResult {
         flowcontrol::DUMP_PATH => {
             Ok(server.limits.flow.as_ref().map_or_else(respond::page_not_found, |flow| respond::text(StatusCode::OK, flow.dump())))
         }
+        "/statusz" => debug_pages::status(context),
+        "/flagz" => debug_pages::flags(context, &server.config.flags),
         "/metrics/slis" => Ok(respond::text(StatusCode::OK, server.metrics.render_slis()?)),
         "/.well-known/openid-configuration" => {
             let keys = format!("https://{}/openid/v1/jwks", server.config.jwks_address.map_or_else(address, |other| other.to_string()));

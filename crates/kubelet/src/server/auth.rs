@@ -123,6 +123,8 @@ fn subresources(path: &str) -> &'static [&'static str] {
         Some("metrics") => &["metrics"],
         Some("logs") => &["log"],
         Some("checkpoint") => &["checkpoint"],
+        Some("statusz") => &["statusz"],
+        Some("flagz") => &["configz"],
         Some("configz") => &["configz", "proxy"],
         Some("healthz") => &["healthz", "proxy"],
         Some("pods" | "runningpods") => &["pods", "proxy"],

@@ -10,7 +10,7 @@ use tower::ServiceExt;
 
 use super::auth::{self, Subject};
 use super::error::HttpError;
-use super::{ServerState, configz, container_logs, local_volumes, metrics, node_logs, stream, tunnel};
+use super::{ServerState, configz, container_logs, debug_pages, local_volumes, metrics, node_logs, stream, tunnel};
 use crate::pod::worker::WorkerHandle;
 use crate::stats;
 
@@ -32,6 +32,8 @@ impl Routes {
             .route("/pods", get(pod_list))
             .route("/runningpods", get(running_pod_list))
             .route("/configz", get(configz::get))
+            .route("/statusz", get(debug_pages::status))
+            .route("/flagz", get(debug_pages::flags))
             .route("/logs", get(node_logs::get))
             .route("/logs/{*path}", get(node_logs::get))
             .route("/containerLogs/{namespace}/{pod}/{container}", get(container_logs::get))
@@ -107,7 +109,8 @@ mod tests {
 
     /// A kubelet without pods, whose runtime and API server are down.
     fn routes(root: &std::path::Path) -> Routes {
-        let context = crate::testing::context(crate::testing::config(root), crate::testing::unreachable_api());
+        let config = crate::KubeletConfig { flags: [("max-pods".into(), "7".into())].into(), ..crate::testing::config(root) };
+        let context = crate::testing::context(config, crate::testing::unreachable_api());
         Routes::new(ServerState { context: Arc::new(context), pods: Default::default(), stop: Default::default() })
     }
 
@@ -134,6 +137,8 @@ mod tests {
             ("GET", "/stats/summary?only_cpu_and_memory=true", 200, "usageNanoCores"),
             ("GET", "/stats/summary", 200, "inodesFree"),
             ("GET", "/configz", 200, "\"memory.available\":\"100Mi\""),
+            ("GET", "/statusz", 200, "\nEmulation version: 1.37\n"),
+            ("GET", "/flagz", 200, "\nmax-pods=7\n"),
             ("GET", "/containerLogs/n/p/c?tailLines=-1", 400, "tailLines"),
             ("GET", "/containerLogs/n/p/c?follow=true", 404, "pod \"p\" does not exist"),
             ("POST", "/exec/n/p/c?command=sh&command=-c&tty", 404, "pod does not exist: n/p"),

@@ -16,7 +16,7 @@ use tricorn_store::Store;
 use super::config::Config;
 use super::networks::api_service_address;
 use crate::process::host::default_route_address_of;
-use crate::process::open_files;
+use crate::process::{flags, open_files};
 
 /// The port of the Service `kubernetes`.
 const API_SERVICE_PORT: u16 = 443;
@@ -63,6 +63,7 @@ pub fn api_config(
         config.advertise_address
     });
     let mut api = config.api.apply_to(ApiServerConfig::new(address, config.api_port, certificates.service_account.clone()));
+    api.flags = flags::recorded();
     api.name.clone_from(&config.join.name);
     if address != config.advertise_address {
         // The certificate is not valid for this address, and pods may be unable to reach the advertised one.

@@ -4,7 +4,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tricorn_apiserver::{AllowedOrigin, ApiServerConfig, Audit, Authentication, Authorizers, PluginSelection, RuntimeConfig, TokenOptions};
+use tricorn_apiserver::{
+    AdmissionManifests, AllowedOrigin, ApiServerConfig, Audit, Authentication, Authorizers, PluginSelection, RuntimeConfig, TokenOptions,
+};
 use tricorn_cluster::join::ServerJoinConfig;
 use tricorn_cluster::protocol::{Addon, NetworkSettings};
 use tricorn_store::{AutoCompaction, Timing};
@@ -73,6 +75,7 @@ impl Config {
 pub struct ApiSettings {
     pub encryption: EncryptionFile,
     pub admission_plugins: PluginSelection,
+    pub admission_manifests: Arc<AdmissionManifests>,
     pub audit: Option<Arc<Audit>>,
     pub authentication: Arc<Authentication>,
     pub authorizers: Arc<Authorizers>,
@@ -89,6 +92,7 @@ impl ApiSettings {
     pub(super) fn apply_to(&self, defaults: ApiServerConfig) -> ApiServerConfig {
         ApiServerConfig {
             admission_plugins: self.admission_plugins.clone(),
+            admission_manifests: self.admission_manifests.clone(),
             audit: self.audit.clone(),
             authentication: self.authentication.clone(),
             authorizers: self.authorizers.clone(),

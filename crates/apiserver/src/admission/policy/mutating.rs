@@ -3,7 +3,7 @@
 use super::evaluation::Evaluations;
 use super::metrics::CheckMetrics;
 use super::selection::{Invocation, PolicySource, Selection};
-use crate::admission::{Dispatch, DynamicPlugin};
+use crate::admission::{AdmissionManifests, Dispatch, DynamicPlugin};
 use crate::object_meta;
 use crate::storage::Storage;
 use async_trait::async_trait;
@@ -22,8 +22,8 @@ pub(crate) struct MutatingPolicies {
 }
 
 impl MutatingPolicies {
-    pub(crate) fn new(storage: &Arc<Storage>) -> Self {
-        Self { source: PolicySource::new(storage, "mutating", Policy::mutating), metrics: CheckMetrics::new() }
+    pub(crate) fn new(storage: &Arc<Storage>, manifests: &AdmissionManifests) -> Self {
+        Self { source: PolicySource::new(storage, manifests, "Mutating", Policy::mutating), metrics: CheckMetrics::new() }
     }
 }
 

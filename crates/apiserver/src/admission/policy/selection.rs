@@ -3,7 +3,8 @@
 use super::evaluation::Evaluations;
 use super::params;
 use crate::admission::configurations::Compiled;
-use crate::admission::{Configurations, Dispatch};
+use crate::admission::manifests::FromFiles;
+use crate::admission::{AdmissionManifests, Configurations, Dispatch};
 use crate::handlers::ResourceHandler;
 use crate::storage::Storage;
 use serde_json::Value;
@@ -19,6 +20,13 @@ pub(super) struct PolicySource<R> {
     storage: Arc<Storage>,
     policies: Configurations<Policy<R>>,
     bindings: Configurations<Binding>,
+    files: Option<FromFiles<Manifests<R>>>,
+}
+
+/// The policies and bindings from files. They bind only each other.
+struct Manifests<R> {
+    policies: Vec<Policy<R>>,
+    bindings: Vec<Binding>,
 }
 
 /// The policies and bindings that one request sees.
@@ -26,6 +34,7 @@ pub(super) struct Snapshot<'a, R> {
     storage: &'a Storage,
     policies: Arc<Compiled<Policy<R>>>,
     bindings: Arc<Compiled<Binding>>,
+    files: Option<Arc<Manifests<R>>>,
 }
 
 /// One evaluation of a policy: under one binding, with one params object.
@@ -38,7 +47,7 @@ pub(super) struct Invocation<'a, R> {
 
 /// What applies to a request.
 pub(super) struct Selection<'a, R> {
-    /// Ordered by the names of policy, binding and params.
+    /// Those from files first, and then ordered by the names of policy, binding and params.
     pub invocations: Vec<Invocation<'a, R>>,
     /// Those policies and bindings that cannot be evaluated, unless their failure policy is `Ignore`.
     pub denials: Vec<Denial<'a>>,
@@ -47,12 +56,26 @@ pub(super) struct Selection<'a, R> {
 }
 
 impl<R: 'static> PolicySource<R> {
-    /// `phase` is `validating` or `mutating`.
-    pub(super) fn new(storage: &Arc<Storage>, phase: &'static str, compile: fn(&Value) -> Policy<R>) -> Self {
+    /// `phase` is `Validating` or `Mutating`.
+    pub(super) fn new(storage: &Arc<Storage>, manifests: &AdmissionManifests, phase: &str, compile: fn(&Value) -> Policy<R>) -> Self {
+        let kind = format!("{phase}AdmissionPolicy");
+        let files = manifests.compiled(&kind.clone(), move |objects| {
+            let (policies, bindings): (Vec<_>, Vec<_>) = objects.iter().partition(|object| object["kind"] == kind);
+            Manifests {
+                policies: policies.into_iter().map(compile).collect(),
+                bindings: bindings.into_iter().map(Binding::compile).collect(),
+            }
+        });
+        let (phase, logged_phase) = (phase.to_lowercase(), phase.to_lowercase());
         let compile = move |object: &Value| {
             let policy = compile(object);
             if let Some(error) = policy.compile_error() {
-                tracing::warn!(phase, policy = policy.name, error, "an expression of a stored admission policy does not compile");
+                tracing::warn!(
+                    phase = logged_phase,
+                    policy = policy.name,
+                    error,
+                    "an expression of a stored admission policy does not compile"
+                );
             }
             policy
         };
@@ -60,21 +83,23 @@ impl<R: 'static> PolicySource<R> {
             storage: storage.clone(),
             policies: Configurations::new(&storage.registry, &format!("{phase}admissionpolicies"), compile),
             bindings: Configurations::new(&storage.registry, &format!("{phase}admissionpolicybindings"), Binding::compile),
+            files,
         }
     }
 
     /// Whether it is certain that no policy is bound.
     pub(super) fn is_idle(&self) -> bool {
-        self.bindings.is_empty()
+        self.files.is_none() && self.bindings.is_empty()
     }
 
     /// Returns the current policies and bindings, unless none can apply to the request.
     pub(super) async fn load(&self, dispatch: &Dispatch<'_, '_>) -> Result<Option<Snapshot<'_, R>>, Status> {
         let bindings = self.bindings.load(dispatch.request()).await?;
-        if bindings.iter().next().is_none() {
+        if self.files.is_none() && bindings.iter().next().is_none() {
             return Ok(None);
         }
-        Ok(Some(Snapshot { storage: &self.storage, policies: self.policies.load(dispatch.request()).await?, bindings }))
+        let policies = self.policies.load(dispatch.request()).await?;
+        Ok(Some(Snapshot { storage: &self.storage, policies, bindings, files: self.files.as_ref().map(FromFiles::load) }))
     }
 }
 
@@ -82,9 +107,9 @@ impl<R> Snapshot<'_, R> {
     /// Matches the request against every bound policy, and reads what the matching ones need.
     pub(super) async fn select(&self, dispatch: &Dispatch<'_, '_>) -> Result<Selection<'_, R>, Status> {
         let mut selection = Selection { invocations: Vec::new(), denials: Vec::new(), namespace: None };
-        for policy in self.policies.iter() {
+        for (policy, files) in self.all_policies() {
             let Some(matched) = dispatch.matches(&policy.matcher).await.transpose() else { continue };
-            let bindings: Vec<&Binding> = self.bindings.iter().map(Arc::as_ref).filter(|binding| binding.policy == policy.name).collect();
+            let bindings = self.bindings_of(policy, files);
             if bindings.is_empty() {
                 continue;
             }
@@ -109,6 +134,20 @@ impl<R> Snapshot<'_, R> {
             selection.namespace = Some(read_namespace(dispatch.cluster, request.namespace).await?);
         }
         Ok(selection)
+    }
+
+    /// Each policy, with the manifests that it is one of.
+    fn all_policies(&self) -> Vec<(&Policy<R>, Option<&Manifests<R>>)> {
+        let from_files = self.files.iter().flat_map(|files| files.policies.iter().map(|policy| (policy, Some(&**files))));
+        from_files.chain(self.policies.iter().map(|policy| (&**policy, None))).collect()
+    }
+
+    fn bindings_of<'s>(&'s self, policy: &Policy<R>, files: Option<&'s Manifests<R>>) -> Vec<&'s Binding> {
+        let binds = |binding: &&Binding| binding.policy == policy.name;
+        match files {
+            Some(files) => files.bindings.iter().filter(binds).collect(),
+            None => self.bindings.iter().map(Arc::as_ref).filter(binds).collect(),
+        }
     }
 
     /// The handler of the policy's `paramKind`, if it has one.

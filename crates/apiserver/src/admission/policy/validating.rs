@@ -3,7 +3,7 @@
 use super::evaluation::Evaluations;
 use super::metrics::CheckMetrics;
 use super::selection::{PolicySource, Selection};
-use crate::admission::{Dispatch, DynamicPlugin};
+use crate::admission::{AdmissionManifests, Dispatch, DynamicPlugin};
 use crate::storage::Storage;
 use async_trait::async_trait;
 use prometheus_client::registry::Registry;
@@ -21,8 +21,8 @@ pub(crate) struct ValidatingPolicies {
 }
 
 impl ValidatingPolicies {
-    pub(crate) fn new(storage: &Arc<Storage>) -> Self {
-        Self { source: PolicySource::new(storage, "validating", Policy::validating), metrics: CheckMetrics::new() }
+    pub(crate) fn new(storage: &Arc<Storage>, manifests: &AdmissionManifests) -> Self {
+        Self { source: PolicySource::new(storage, manifests, "Validating", Policy::validating), metrics: CheckMetrics::new() }
     }
 }
 

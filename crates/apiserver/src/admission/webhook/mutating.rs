@@ -1,8 +1,8 @@
 //! The MutatingAdmissionWebhook plugin, which calls the matching webhooks one after another and applies their patches.
 
 use super::review::EncodedRequests;
-use super::{CallError, Position, Webhook, configurations};
-use crate::admission::{Configurations, Dispatch, DynamicPlugin};
+use super::{CallError, Position, Webhook, WebhookSource};
+use crate::admission::{AdmissionManifests, Dispatch, DynamicPlugin};
 use crate::blocking;
 use crate::codec::decode;
 use crate::egress::Egress;
@@ -19,12 +19,12 @@ use tricorn_registry::Registry;
 const MAX_PATCH_BYTES: usize = 3 << 20;
 
 pub(crate) struct MutatingWebhooks {
-    configurations: Configurations<Vec<Webhook>>,
+    configurations: WebhookSource,
 }
 
 impl MutatingWebhooks {
-    pub(crate) fn new(registry: &Registry, egress: &Arc<Egress>) -> Self {
-        Self { configurations: configurations(registry, egress, Phase::Mutating) }
+    pub(crate) fn new(registry: &Registry, egress: &Arc<Egress>, manifests: &AdmissionManifests) -> Self {
+        Self { configurations: WebhookSource::new(registry, egress, manifests, Phase::Mutating) }
     }
 }
 

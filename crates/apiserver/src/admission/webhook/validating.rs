@@ -1,8 +1,8 @@
 //! The ValidatingAdmissionWebhook plugin, which calls all matching webhooks at once.
 
 use super::review::EncodedRequests;
-use super::{Position, Webhook, configurations};
-use crate::admission::{Configurations, Dispatch, DynamicPlugin};
+use super::{Position, WebhookSource};
+use crate::admission::{AdmissionManifests, Dispatch, DynamicPlugin};
 use crate::egress::Egress;
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -13,12 +13,12 @@ use tricorn_meta::Status;
 use tricorn_registry::Registry;
 
 pub(crate) struct ValidatingWebhooks {
-    configurations: Configurations<Vec<Webhook>>,
+    configurations: WebhookSource,
 }
 
 impl ValidatingWebhooks {
-    pub(crate) fn new(registry: &Registry, egress: &Arc<Egress>) -> Self {
-        Self { configurations: configurations(registry, egress, Phase::Validating) }
+    pub(crate) fn new(registry: &Registry, egress: &Arc<Egress>, manifests: &AdmissionManifests) -> Self {
+        Self { configurations: WebhookSource::new(registry, egress, manifests, Phase::Validating) }
     }
 }
 
@@ -36,7 +36,7 @@ impl DynamicPlugin for ValidatingWebhooks {
     async fn admit(&self, dispatch: &mut Dispatch<'_, '_>, _: &mut Reinvocation) -> Result<(), Status> {
         let configurations = self.configurations.load(dispatch.request()).await?;
         let (mut encoded, mut selected) = (EncodedRequests::default(), Vec::new());
-        for webhooks in configurations.iter() {
+        for webhooks in &configurations {
             for webhook in webhooks.iter() {
                 if let Some(matched) = webhook.select(dispatch).await? {
                     selected.push((webhook, encoded.get(dispatch, matched)?));

@@ -97,12 +97,14 @@ pub struct WorkerHandle {
     pods: watch::Sender<Arc<Pod>>,
     shared: Arc<Shared>,
     ended: CancellationToken,
+    pod_changes: watch::Sender<()>,
 }
 
 impl WorkerHandle {
     /// Starts a worker.
     pub fn start(context: Arc<Context>, pod: Arc<Pod>, stop: CancellationToken) -> Self {
         let task_name = format!("pod {}", spec::display(&pod));
+        let pod_changes = context.pod_changes.clone();
         let (pods, receiver) = watch::channel(pod);
         let (shared, ended) = (Arc::new(Shared::default()), CancellationToken::new());
         let (worker_shared, end) = (shared.clone(), ended.clone().drop_guard());
@@ -131,7 +133,7 @@ impl WorkerHandle {
                 () = tricorn_client::restart_on_panic(task_name, stop, work) => {}
             }
         });
-        Self { pods, shared, ended }
+        Self { pods, shared, ended, pod_changes }
     }
 
     /// Passes on a new version of the pod from the API.
@@ -153,6 +155,7 @@ impl WorkerHandle {
     /// The pod is missing from a list, as after a restore. It is terminated with its normal grace period.
     pub fn mark_missing(&self) {
         self.shared.removed_from_api.cancel();
+        self.pod_changes.send_replace(());
     }
 
     /// Stops the pod for good, unless its containers have ended by themselves. The caller records the event.
@@ -176,6 +179,11 @@ impl WorkerHandle {
     pub fn local_pod(&self) -> Arc<Pod> {
         let Some(snapshot) = self.shared.snapshot() else { return self.pod() };
         snapshot.local_pod.get_or_init(|| Arc::new(status::merged(&snapshot.pod, &snapshot.status))).clone()
+    }
+
+    /// Whether the worker has computed a status.
+    pub fn has_status(&self) -> bool {
+        self.shared.snapshot().is_some()
     }
 
     /// The pod's sandboxes and containers at the last sync.

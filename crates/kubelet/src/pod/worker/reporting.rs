@@ -59,6 +59,7 @@ impl Worker {
         let api_uid = self.context.sources.api_uid(&pod);
         let snapshot = Snapshot { pod, status: status.clone(), observed: self.observed.clone(), local_pod: OnceLock::new() };
         *self.shared.snapshot.lock() = Some(Arc::new(snapshot));
+        self.context.pod_changes.send_replace(());
         let is_replacing = is_replacing(pod_containers, observed, plan);
         self.shared.report.send_if_modified(|report| {
             let is_new = !Arc::ptr_eq(&report.status, &status) || report.api_uid != api_uid;

@@ -2,15 +2,12 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
-use std::fs;
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, FileTypeExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use futures::future::{AbortHandle, abortable};
 use futures::stream::{FuturesUnordered, StreamExt};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -21,10 +18,10 @@ use tricorn_proto::device_plugin::{Empty, RegisterRequest};
 use super::headers;
 use super::plugin::Plugin;
 use crate::context::Context;
+use crate::server::socket;
 
 pub(super) const SOCKET_NAME: &str = "kubelet.sock";
 const API_VERSION: &str = "v1beta1";
-const BIND_RETRY_DELAY: Duration = Duration::from_secs(10);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_CONNECTIONS: usize = 64;
 const RELAY_BUFFER_BYTES: usize = 16 << 10;
@@ -32,35 +29,12 @@ const RELAY_BUFFER_BYTES: usize = 16 << 10;
 /// Serves device plugins, and never returns.
 pub(in crate::resources) async fn serve(context: &Context) {
     let directory = context.config.kubelet_dir.join("device-plugins");
-    let mut warned = false;
-    let listener = loop {
-        match bind(&directory).await {
-            Ok(listener) => break listener,
-            Err(_) if std::mem::replace(&mut warned, true) => {}
-            Err(error) => tracing::warn!(path = %directory.display(), %error, "failed to serve device plugins; retrying"),
-        }
-        tokio::time::sleep(BIND_RETRY_DELAY).await;
-    };
+    let listener = socket::listen(&directory, SOCKET_NAME).await;
     let (registered, plugins) = mpsc::channel(1);
     let (accepted, connections) = mpsc::channel(1);
     let service = RegistrationServer::new(Registrar { directory, registered });
     let server = tonic::transport::Server::builder().serve_with_incoming(service, ReceiverStream::new(connections));
     let _ = tokio::join!(server, accept(listener, accepted), watch_plugins(context, plugins));
-}
-
-/// Removes the sockets of the plugins too, which is their signal to register again.
-pub(super) async fn bind(directory: &Path) -> io::Result<UnixListener> {
-    fs::DirBuilder::new().recursive(true).mode(0o750).create(directory)?;
-    let socket = directory.join(SOCKET_NAME);
-    match UnixStream::connect(&socket).await {
-        Ok(_) => return Err(io::Error::other(format!("another kubelet serves {SOCKET_NAME}: stop it, or set --kubelet-dir"))),
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {}
-        Err(error) => return Err(error),
-    }
-    for entry in fs::read_dir(directory)?.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_socket())) {
-        fs::remove_file(entry.path()).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
-    }
-    UnixListener::bind(socket)
 }
 
 async fn accept(listener: UnixListener, accepted: mpsc::Sender<Result<tokio::io::DuplexStream, Infallible>>) {

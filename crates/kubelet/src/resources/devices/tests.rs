@@ -18,11 +18,12 @@ use tricorn_proto::device_plugin::registration_client::RegistrationClient;
 use tricorn_proto::device_plugin::{self as api, Empty};
 
 use super::headers::{frame, header_block};
-use super::registration::{SOCKET_NAME, bind};
+use super::registration::SOCKET_NAME;
 use super::*;
 use crate::context::Context;
 use crate::pod::resources::containers;
 use crate::resources::tests::{context, pod, until};
+use crate::server::socket::bind;
 
 const GPU: &str = "example.com/gpu";
 
@@ -234,15 +235,15 @@ async fn a_plugin_that_sends_the_socket_as_its_authority_registers() {
 async fn only_the_sockets_of_a_kubelet_that_has_ended_are_replaced() {
     let root = tempfile::tempdir().unwrap();
     let (plugin, file) = (root.path().join("gpu.sock"), root.path().join("file"));
-    let first = bind(root.path()).await.unwrap();
+    let first = bind(root.path(), SOCKET_NAME).await.unwrap();
     let _plugin = UnixListener::bind(&plugin).unwrap();
     std::fs::write(&file, "").unwrap();
-    assert!(bind(root.path()).await.unwrap_err().to_string().contains("another kubelet"));
+    assert!(bind(root.path(), SOCKET_NAME).await.unwrap_err().to_string().contains("another kubelet"));
     assert!(plugin.exists());
 
     drop(first);
     // A process that another test forks holds the listener until it executes its program.
     until(|| std::os::unix::net::UnixStream::connect(root.path().join(SOCKET_NAME)).is_err()).await;
-    bind(root.path()).await.unwrap();
+    bind(root.path(), SOCKET_NAME).await.unwrap();
     assert!(!plugin.exists() && file.exists());
 }

@@ -1,11 +1,12 @@
 //! The flags that `tricorn server` shares with kube-apiserver.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use tricorn_apiserver::{
-    AllowedOrigin, ApiServerConfig, Audit, AuditLog, AuditMode, AuditWebhook, PluginSelection, Rotation, RuntimeConfig,
+    AdmissionManifests, AllowedOrigin, ApiServerConfig, Audit, AuditLog, AuditMode, AuditWebhook, PluginSelection, Rotation, RuntimeConfig,
 };
 
 use crate::server::{ApiSettings, EncryptionFile};
@@ -73,6 +74,10 @@ pub struct Flags {
     /// Default admission plugins not to run. Must be the same on all servers
     #[arg(long, env = "TRICORN_DISABLE_ADMISSION_PLUGINS", value_name = "PLUGIN", value_delimiter = ',')]
     disable_admission_plugins: Vec<String>,
+    /// AdmissionConfiguration file that names directories of webhook and policy manifests. Must be the same on all servers; changes to the
+    /// manifests take effect within seconds
+    #[arg(long, env = "TRICORN_ADMISSION_CONTROL_CONFIG_FILE", value_name = "FILE")]
+    admission_control_config_file: Option<PathBuf>,
     #[command(flatten)]
     tokens: super::tokens::Flags,
     #[command(flatten)]
@@ -89,6 +94,10 @@ impl Flags {
     pub async fn settings(self) -> Result<ApiSettings> {
         let admission_plugins =
             PluginSelection::new(self.enable_admission_plugins, self.disable_admission_plugins).map_err(anyhow::Error::msg)?;
+        let admission_manifests = match &self.admission_control_config_file {
+            Some(path) => AdmissionManifests::load(path, &admission_plugins).await.map_err(anyhow::Error::msg)?,
+            None => Arc::default(),
+        };
         let (authentication, authorizers) = self.auth.load().await?;
         let log = self.audit_log_path.map(|path| AuditLog {
             path,
@@ -106,6 +115,7 @@ impl Flags {
         Ok(ApiSettings {
             encryption: EncryptionFile::read(self.encryption_provider_config).await?,
             admission_plugins,
+            admission_manifests,
             audit,
             authentication,
             authorizers,
