@@ -1,8 +1,8 @@
 //! The event recorder. Recording never blocks, repeats of an event increment its count, and each object is rate-limited.
 
 use std::collections::HashMap;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::sync::Arc;
+use std::hash::{BuildHasher, Hash, RandomState};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -11,21 +11,21 @@ use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::Resource;
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::core::Request;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use crate::objects::Objects;
-
 /// Concurrent event writers. The events of one object go to the same writer, which keeps their order.
 const WRITERS: usize = 16;
 /// Events that may wait for a writer; more are dropped, since an event is never worth a stalled controller.
 const QUEUE_EVENTS: usize = 256;
 /// Entries in each of a writer's two caches. At this limit the older half is evicted.
-const MAX_CACHE_ENTRIES: usize = 4096 / WRITERS;
-/// Size of the token bucket of one [`RateLimitKey`]. Normal events and warnings have separate buckets, so that noise cannot hide a warning.
+const MAX_CACHE_ENTRIES: usize = 16_384 / WRITERS;
+/// Size of the token bucket of one object. Normal events and warnings have separate buckets, so that noise cannot hide a warning.
 const BURST_EVENTS: f64 = 25.0;
 /// Seconds in which a bucket gains one token.
 const REFILL_SECONDS: f64 = 300.0;
@@ -59,42 +59,39 @@ struct PendingEvent {
     reason: String,
     message: String,
     source: EventSource,
+    /// How many times it happened.
+    occurrences: i32,
 }
 
-/// Events with the same key share a token bucket.
-#[derive(PartialEq, Eq, Hash)]
-struct RateLimitKey {
-    component: String,
-    uid: String,
-    name: String,
-    field: String,
-    kind: EventKind,
+/// The caches hold hashes instead of strings, so that their entries are small.
+fn hash(value: impl Hash) -> u64 {
+    static STATE: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    STATE.hash_one(value)
 }
 
 impl PendingEvent {
-    fn rate_limit_key(&self) -> RateLimitKey {
-        let (about, text) = (&self.about, |text: &Option<String>| text.clone().unwrap_or_default());
-        RateLimitKey {
-            component: text(&self.source.component),
-            uid: text(&about.uid),
-            name: text(&about.name),
-            field: text(&about.field_path),
-            kind: self.kind,
-        }
+    /// Events with the same key share a token bucket.
+    fn rate_limit_key(&self) -> u64 {
+        hash((&self.source.component, &self.about.uid, &self.about.namespace, &self.about.name, &self.about.field_path, self.kind))
+    }
+
+    /// Events with the same key are counted in one Event object.
+    fn aggregation_key(&self) -> u64 {
+        hash((self.rate_limit_key(), &self.reason, &self.message))
+    }
+
+    fn namespace(&self) -> &str {
+        self.about.namespace.as_deref().filter(|namespace| !namespace.is_empty()).unwrap_or("default")
+    }
+
+    /// The name of the Event object that was created at this time.
+    fn name(&self, created: Timestamp) -> String {
+        format!("{}.{:x}", self.about.name.as_deref().unwrap_or_default(), created.as_nanosecond())
     }
 }
 
-/// Events with the same key are counted in one Event object.
-#[derive(PartialEq, Eq, Hash)]
-struct AggregationKey {
-    rate_limit_key: RateLimitKey,
-    reason: String,
-    message: String,
-}
-
 struct RecordedEvent {
-    namespace: String,
-    name: String,
+    created: Timestamp,
     count: i32,
     first: Instant,
     last: Instant,
@@ -120,7 +117,7 @@ impl Recorder {
         let mut work = Vec::new();
         let writers = std::array::from_fn(|_| {
             let (sender, receiver) = mpsc::channel(QUEUE_EVENTS);
-            let writer = Writer { objects: Objects::new(client.clone(), component), recorded: HashMap::new(), buckets: HashMap::new() };
+            let writer = Writer::new(client.clone(), component);
             work.push(writer.run(receiver, shutdown.clone()));
             sender
         });
@@ -146,13 +143,19 @@ impl Recorder {
 
     /// Records an event about the object that `about` points to, or about a part of it (`field_path`).
     pub fn event_about(&self, about: ObjectReference, kind: EventKind, reason: &str, message: impl Into<String>) {
+        self.repeated_event(about, kind, reason, message, 1);
+    }
+
+    /// Records several occurrences of an event with one write, for a caller that coalesces repeats itself.
+    pub fn repeated_event(&self, about: ObjectReference, kind: EventKind, reason: &str, message: impl Into<String>, occurrences: u32) {
+        let occurrences = i32::try_from(occurrences).unwrap_or(i32::MAX);
         let mut message = message.into();
         if message.len() > MAX_MESSAGE_BYTES {
             message.truncate(tricorn_meta::field::truncate_to_bytes(&message, MAX_MESSAGE_BYTES - 3).len());
             message.push_str("...");
         }
-        let writer = BuildHasherDefault::<DefaultHasher>::default().hash_one(&about.name) % WRITERS as u64;
-        let pending = PendingEvent { about, kind, reason: reason.to_owned(), message, source: self.source.clone() };
+        let writer = hash(&about.name) % WRITERS as u64;
+        let pending = PendingEvent { about, kind, reason: reason.to_owned(), message, source: self.source.clone(), occurrences };
         if self.writers[usize::try_from(writer).unwrap_or(0)].try_send(pending).is_err() {
             debug!(reason, "dropped an event: the queue is full");
         }
@@ -160,12 +163,17 @@ impl Recorder {
 }
 
 struct Writer {
-    objects: Objects,
-    recorded: HashMap<AggregationKey, RecordedEvent>,
-    buckets: HashMap<RateLimitKey, (f64, Instant)>,
+    client: kube::Client,
+    field_manager: Option<String>,
+    recorded: HashMap<u64, RecordedEvent>,
+    buckets: HashMap<u64, (f64, Instant)>,
 }
 
 impl Writer {
+    fn new(client: kube::Client, component: &str) -> Self {
+        Self { client, field_manager: Some(component.to_owned()), recorded: HashMap::new(), buckets: HashMap::new() }
+    }
+
     async fn run(mut self, mut receiver: mpsc::Receiver<PendingEvent>, shutdown: CancellationToken) {
         loop {
             let pending = tokio::select! {
@@ -197,39 +205,44 @@ impl Writer {
         let now = Instant::now();
         let is_allowed = self.take_token(&pending, now);
         evict_if_full(&mut self.recorded, |recorded| recorded.last);
-        let aggregation_key =
-            AggregationKey { rate_limit_key: pending.rate_limit_key(), reason: pending.reason.clone(), message: pending.message.clone() };
+        let aggregation_key = pending.aggregation_key();
         let recent = |recorded: &&mut RecordedEvent| now.duration_since(recorded.first) < Duration::from_secs(AGGREGATION_SECONDS);
         let mut recorded = self.recorded.get_mut(&aggregation_key).filter(recent);
         // A suppressed event is counted too, and shows in the next update.
         if let Some(recorded) = &mut recorded {
-            (recorded.count, recorded.last) = (recorded.count.saturating_add(1), now);
+            (recorded.count, recorded.last) = (recorded.count.saturating_add(pending.occurrences), now);
         }
         if !is_allowed {
             return;
         }
+        let events = Request::new(Event::url_path(&(), Some(pending.namespace())));
         if let Some(recorded) = recorded {
-            let patch = json!({"count": recorded.count, "lastTimestamp": Time(Timestamp::now())});
-            match self.objects.merge::<Event>(Some(&recorded.namespace), &recorded.name, patch).await {
-                Ok(_) => return,
-                Err(error) if error.is_not_found() => {}
+            let patch = Patch::Merge(json!({"count": recorded.count, "lastTimestamp": Time(Timestamp::now())}));
+            let params = PatchParams { field_manager: self.field_manager.clone(), ..PatchParams::default() };
+            match send(&self.client, events.patch(&pending.name(recorded.created), &params, &patch)).await {
+                Ok(()) => return,
+                Err(kube::Error::Api(status)) if status.code == 404 => {}
                 Err(error) => {
                     debug!(%error, "failed to update an event");
                     return;
                 }
             }
         }
-        let event = new_event(&pending, Timestamp::now());
-        match self.objects.create(&event).await {
-            Ok(created) => {
-                let namespace = created.metadata.namespace.unwrap_or_default();
-                let name = created.metadata.name.unwrap_or_default();
-                self.recorded.insert(aggregation_key, RecordedEvent { namespace, name, count: 1, first: now, last: now });
+        let (created, params) = (Timestamp::now(), PostParams { dry_run: false, field_manager: self.field_manager.clone() });
+        let body = serde_json::to_vec(&new_event(&pending, created)).map_err(kube::core::request::Error::SerializeBody);
+        match send(&self.client, body.and_then(|body| events.create(&params, body))).await {
+            Ok(()) => {
+                self.recorded.insert(aggregation_key, RecordedEvent { created, count: pending.occurrences, first: now, last: now });
             }
             // Not a warning: events are best effort, and a terminating namespace refuses all of them.
             Err(error) => debug!(%error, "failed to create an event"),
         }
     }
+}
+
+/// Sends a request without parsing the object in the response.
+async fn send(client: &kube::Client, request: Result<http::Request<Vec<u8>>, kube::core::request::Error>) -> Result<(), kube::Error> {
+    client.request_text(request.map_err(kube::Error::BuildRequest)?).await.map(drop)
 }
 
 /// Evicts the least recently used half of a full cache. `last` returns when an entry was last used.
@@ -242,8 +255,6 @@ fn evict_if_full<K, V>(cache: &mut HashMap<K, V>, last: impl Fn(&V) -> Instant) 
 }
 
 fn new_event(pending: &PendingEvent, now: Timestamp) -> Event {
-    let involved = pending.about.name.clone().unwrap_or_default();
-    let namespace = pending.about.namespace.clone().filter(|ns| !ns.is_empty()).unwrap_or_else(|| "default".to_owned());
     let mut event = Event {
         involved_object: pending.about.clone(),
         reason: Some(pending.reason.clone()),
@@ -254,11 +265,11 @@ fn new_event(pending: &PendingEvent, now: Timestamp) -> Event {
         reporting_instance: Some(pending.source.host.clone().unwrap_or_default()),
         first_timestamp: Some(Time(now)),
         last_timestamp: Some(Time(now)),
-        count: Some(1),
+        count: Some(pending.occurrences),
         ..Event::default()
     };
-    event.metadata.name = Some(format!("{involved}.{:x}", now.as_nanosecond()));
-    event.metadata.namespace = Some(namespace);
+    event.metadata.name = Some(pending.name(now));
+    event.metadata.namespace = Some(pending.namespace().to_owned());
     event
 }
 
@@ -274,15 +285,15 @@ mod tests {
             reason: "NodeReady".into(),
             message: "Node w1 status is now: NodeReady".into(),
             source: EventSource { component: Some("kubelet".into()), host: Some("w1".into()) },
+            occurrences: 1,
         }
     }
 
     #[tokio::test]
     async fn a_noisy_object_stays_rate_limited_across_cache_evictions() {
         let unresponsive = tower::service_fn(|_| std::future::pending::<Result<http::Response<kube::client::Body>, std::io::Error>>());
-        let objects = Objects::new(kube::Client::new(unresponsive, "default"), "test");
-        let (mut writer, start, mut allowed) = (Writer { objects, recorded: HashMap::new(), buckets: HashMap::new() }, Instant::now(), 0.0);
-        for step in 0..2000 {
+        let (mut writer, start, mut allowed) = (Writer::new(kube::Client::new(unresponsive, "default"), "test"), Instant::now(), 0.0);
+        for step in 0..8000 {
             let now = start + Duration::from_millis(step);
             assert!(writer.take_token(&about(&step.to_string()), now));
             allowed += f64::from(writer.take_token(&about("chatty"), now));
@@ -303,8 +314,7 @@ mod tests {
                 Ok::<_, std::io::Error>(http::Response::new(kube::client::Body::from(stored.into_bytes())))
             }
         });
-        let objects = Objects::new(kube::Client::new(server, "default"), "test");
-        let mut writer = Writer { objects, recorded: HashMap::new(), buckets: HashMap::new() };
+        let mut writer = Writer::new(kube::Client::new(server, "default"), "test");
         let mut counts = || Vec::from_iter(std::iter::from_fn(|| bodies.try_recv().ok()));
         for _ in 0..40 {
             writer.write(about("w1")).await;
@@ -316,6 +326,10 @@ mod tests {
         tokio::time::advance(Duration::from_secs_f64(REFILL_SECONDS)).await;
         writer.write(about("w1")).await;
         assert_eq!(counts(), [1, 1, 41]);
+        for occurrences in [1, 6] {
+            writer.write(PendingEvent { occurrences, ..about("w2") }).await;
+        }
+        assert_eq!(counts(), [1, 7]);
     }
 
     #[test]

@@ -1,17 +1,21 @@
 //! Executes the scheduler's actions against the API and the extenders, and records events.
 
+#[cfg(test)]
+mod tests;
+
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Pod, PodCondition};
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
+use kube::Resource;
 use serde_json::json;
 use tracing::{debug, warn};
 use tricorn_client::{Deletion, EventKind, Objects, Recorder, RequestError};
 
-use crate::cache::PodInfo;
+use crate::cache::{PodInfo, not_scheduled_condition};
 use crate::config::Config;
 use crate::framework::{Preemption, Stage};
 use crate::scheduler::{Action, Outcome};
@@ -60,8 +64,9 @@ impl Executor {
                 self.report(pod, "Unschedulable", &message, None).await;
                 Outcome::Failed
             }
-            Action::ReportUnschedulable { message, nominated_node } => {
-                self.report(pod, "Unschedulable", &message, nominated_node.as_deref()).await;
+            Action::ReportUnschedulable { message, nominated_node, occurrences } => {
+                self.record_failure(pod, &message, occurrences);
+                self.write_condition(pod, "Unschedulable", &message, nominated_node.as_deref()).await;
                 Outcome::Unschedulable
             }
             Action::ReportError { message } => {
@@ -143,17 +148,27 @@ impl Executor {
         }
     }
 
-    /// Records a failed attempt as an event, and in the pod's PodScheduled condition if that changes.
-    async fn report(&self, info: &PodInfo, reason: &str, message: &str, nominated_node: Option<&str>) {
-        let pod = info.pod.as_ref();
-        self.recorder.named(info.scheduler_name()).event(pod, EventKind::Warning, "FailedScheduling", message.to_owned());
-        let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-        let old = conditions.iter().find(|condition| condition.type_ == "PodScheduled" && condition.status == "False");
-        let is_current = |old: &PodCondition| old.reason.as_deref() == Some(reason) && old.message.as_deref() == Some(message);
+    /// Records a failed attempt as an event and in the pod's condition.
+    async fn report(&self, pod: &PodInfo, reason: &str, message: &str, nominated_node: Option<&str>) {
+        self.record_failure(pod, message, 1);
+        self.write_condition(pod, reason, message, nominated_node).await;
+    }
+
+    fn record_failure(&self, pod: &PodInfo, message: &str, occurrences: u32) {
+        if occurrences > 0 {
+            let (recorder, about) = (self.recorder.named(pod.scheduler_name()), pod.pod.object_ref(&()));
+            recorder.repeated_event(about, EventKind::Warning, "FailedScheduling", message, occurrences);
+        }
+    }
+
+    /// Writes the PodScheduled condition and the nominated node, unless the pod has both already.
+    async fn write_condition(&self, info: &PodInfo, reason: &str, message: &str, nominated_node: Option<&str>) {
         // After an error the pod may have a nomination from PreBind, which `info` does not show.
-        if reason == "Unschedulable" && old.is_some_and(is_current) && nominated_node == info.nominated_node() {
+        if reason == "Unschedulable" && info.is_unschedulable_with(message) && nominated_node == info.nominated_node() {
             return;
         }
+        let pod = info.pod.as_ref();
+        let old = not_scheduled_condition(pod);
         let since = old.and_then(|old| old.last_transition_time.clone()).unwrap_or_else(|| Time(Timestamp::now()));
         // The nominated node is always written, since the cached pod may not show the previous report yet.
         let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"nominatedNodeName": nominated_node, "conditions": [{

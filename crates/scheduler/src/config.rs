@@ -62,6 +62,11 @@ struct File {
 }
 
 impl Config {
+    /// Whether any extender is configured.
+    pub fn has_extenders(&self) -> bool {
+        self.extenders.any()
+    }
+
     /// Reads and checks a KubeSchedulerConfiguration in YAML or JSON, and the certificates that it names.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
@@ -73,7 +78,7 @@ impl Config {
         let options = serde_saphyr::options! { with_snippet: false, budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false } };
         let document = serde_saphyr::from_str_with_options(text.trim_start_matches('\u{feff}'), options);
         let mut document: Value = document.map_err(|error| format!("invalid YAML: {error}"))?;
-        drop_nulls(&mut document);
+        tricorn_meta::json::drop_nulls(&mut document);
         let mut fields = if let Value::Object(fields) = document { fields } else { Map::new() };
         for (key, expected) in [("apiVersion", API_VERSION), ("kind", "KubeSchedulerConfiguration")] {
             ensure(fields.shift_remove(key).is_some_and(|found| found == expected), key, format!("must be {expected}"))?;
@@ -160,16 +165,4 @@ impl File {
 
 fn backoff(initial_seconds: u32, max_seconds: u32) -> Backoff {
     Backoff::new(Duration::from_secs(initial_seconds.into()), Duration::from_secs(max_seconds.into()))
-}
-
-/// For kube-scheduler, a key without a value is an absent one.
-fn drop_nulls(value: &mut Value) {
-    match value {
-        Value::Object(fields) => {
-            fields.retain(|_, field| !field.is_null());
-            fields.values_mut().for_each(drop_nulls);
-        }
-        Value::Array(items) => items.iter_mut().for_each(drop_nulls),
-        _ => {}
-    }
 }

@@ -41,6 +41,10 @@ struct Extender {
 }
 
 impl Extenders {
+    pub(crate) fn any(&self) -> bool {
+        !self.0.is_empty()
+    }
+
     /// The resources that NodeResourcesFit leaves to an extender.
     pub(crate) fn ignored_resources(&self) -> Vec<&str> {
         let managed = self.0.iter().flat_map(|extender| &extender.file.managed_resources);

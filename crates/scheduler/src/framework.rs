@@ -21,12 +21,12 @@ use tricorn_client::{Objects, RequestError};
 
 use self::args::Args;
 pub(crate) use self::cycle::{EXTENDER, EXTENDER_NOT_ASKED, Filters, TieBreak, Verdicts, feasible_nodes, select_node};
-pub(crate) use self::events::{ClusterEvent, QueueingHint};
+pub(crate) use self::events::{ClusterEvent, PodChange, QueueingHint};
 pub(crate) use self::fit_error::{FitError, Rejection};
 pub(crate) use self::preemption::Preemption;
 pub(crate) use self::profile::{Profile, Stage, Weighted};
 pub(crate) use self::score::{MAX_SCORE, Scorer, normalize, normalize_reversed};
-use crate::cache::{Cache, NodeInfo, PodInfo};
+use crate::cache::{Cache, NodeInfo, PodInfo, Template};
 
 /// How long PreBind waits for its writes to take effect, unless a plugin's arguments say otherwise.
 pub(crate) const DEFAULT_PRE_BIND_TIMEOUT: Duration = Duration::from_mins(10);
@@ -49,6 +49,11 @@ pub(crate) trait Plugin: Send + Sync {
     /// For an event that [`Plugin::requeues_on`] accepts: whether it may help this pod.
     fn queueing_hint(&self, _event: &ClusterEvent, _pod: &PodInfo) -> QueueingHint {
         QueueingHint::AfterBackoff
+    }
+
+    /// Whether the change of another pod may help the pods of this template that the plugin rejected.
+    fn requeues_on_pod(&self, _change: &PodChange, _rejected: &Template) -> bool {
+        false
     }
 
     /// PreEnqueue: whether the pod is ready to be scheduled.

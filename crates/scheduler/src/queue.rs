@@ -1,20 +1,25 @@
 //! The pods that wait for a node. Time is an argument, so that tests can step it.
 
+mod event_series;
 mod nominator;
+mod rejections;
 #[cfg(test)]
 mod tests;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ahash::HashMap;
 use tricorn_client::Key;
 
+use self::event_series::EventSeries;
 pub(crate) use self::nominator::Nominator;
+use self::rejections::Rejections;
 use crate::cache::PodInfo;
 use crate::config::Config;
-use crate::framework::{ClusterEvent, EXTENDER, QueueingHint, Stage};
+use crate::framework::{ClusterEvent, EXTENDER, PodChange, QueueingHint, Stage};
 use crate::plugins::PLUGINS;
 
 /// An unschedulable pod is tried again after this time even if no event requeues it.
@@ -92,6 +97,7 @@ struct Entry {
     has_failed: bool,
     last_attempt: Option<Attempt>,
     skipped_backoffs: u32,
+    events: Option<EventSeries>,
 }
 
 impl Entry {
@@ -111,8 +117,7 @@ pub(crate) struct Queue {
     /// The pods in back-off that [`Queue::end_one_backoff`] may activate.
     skippable: BTreeMap<Rank, Key>,
     timers: BTreeSet<(Instant, Key)>,
-    /// By plugin, the pods that it rejected in their last attempt and that are not active again yet.
-    rejected: HashMap<&'static str, HashSet<Key>>,
+    rejected: Rejections,
     arrivals: u64,
     pending: Pending,
 }
@@ -134,13 +139,23 @@ impl Queue {
             self.arrivals += 1;
             let rank = (Reverse(pod.priority), self.arrivals);
             let is_extended = self.config.extenders.checks_nodes(&pod) || self.config.extenders.checks_victims(&pod);
-            let entry = Entry { pod, state: State::Gated, rank, is_extended, has_failed: false, last_attempt: None, skipped_backoffs: 0 };
+            let entry = Entry {
+                pod,
+                state: State::Gated,
+                rank,
+                is_extended,
+                has_failed: false,
+                last_attempt: None,
+                skipped_backoffs: 0,
+                events: None,
+            };
             self.entries.insert(key.clone(), entry);
             self.pending.gated += 1;
             return self.activate(&key);
         };
         let [old_claims, new_claims] = [&entry.pod, &pod].map(|pod| pod.pod.status.as_ref()?.resource_claim_statuses.as_ref());
         let changed = entry.pod.pod.spec != pod.pod.spec || entry.pod.labels() != pod.labels() || old_claims != new_claims;
+        self.rejected.update(&pod);
         entry.pod = pod;
         match entry.state {
             State::Gated | State::Unschedulable { .. } if changed => self.activate(&key),
@@ -193,9 +208,15 @@ impl Queue {
 
     /// Records which plugins rejected a pod in flight. Their events count from now on.
     pub(crate) fn reject(&mut self, key: &Key, plugins: &BTreeSet<&'static str>) {
-        for plugin in plugins {
-            self.rejected.entry(plugin).or_default().insert(key.clone());
+        if let Some(entry) = self.entries.get(key) {
+            self.rejected.insert(&entry.pod, plugins);
         }
+    }
+
+    /// Counts a rejection with this message, and returns how many of them are to be written as an event now.
+    pub(crate) fn events_to_write(&mut self, key: &Key, message: &str, now: Instant) -> u32 {
+        let Some(entry) = self.entries.get_mut(key) else { return 0 };
+        EventSeries::record(&mut entry.events, message, entry.pod.is_unschedulable_with(message), now)
     }
 
     /// Ends a failed attempt. The pod is requeued by `hint` or by an event that arrived in the meantime, or else waits for one.
@@ -216,12 +237,14 @@ impl Queue {
     pub(crate) fn on_event(&mut self, event: &ClusterEvent, now: Instant) {
         let mut hints: Vec<(Key, QueueingHint)> = Vec::new();
         if *event == ClusterEvent::NodeAdded {
-            hints.extend(self.entries.keys().map(|key| (key.clone(), QueueingHint::AfterBackoff)));
+            let waiting = self.entries.iter().filter(|(_, entry)| matches!(entry.state, State::Unschedulable { .. } | State::InFlight(_)));
+            hints.extend(waiting.map(|(key, _)| (key.clone(), QueueingHint::AfterBackoff)));
         }
         // What an extender depends on is not known.
-        hints.extend(self.rejected.get(EXTENDER).into_iter().flatten().map(|key| (key.clone(), QueueingHint::AfterBackoff)));
+        hints.extend(self.rejected.take_helped(|plugin, _| plugin == EXTENDER).into_iter().map(|key| (key, QueueingHint::AfterBackoff)));
+        let claim = if let ClusterEvent::Claim(claim) = event { Some(claim) } else { None };
         for plugin in PLUGINS.iter().map(|known| &known.plugin).filter(|plugin| plugin.requeues_on(event)) {
-            let entries = self.rejected.get(plugin.name()).into_iter().flatten().filter_map(|key| self.entries.get(key));
+            let entries = self.rejected.by(plugin.name(), claim).into_iter().filter_map(|key| self.entries.get(key));
             for entry in entries {
                 match (plugin.queueing_hint(event, &entry.pod), entry.state) {
                     (QueueingHint::Skip, _) | (QueueingHint::AfterBackoff, State::Backoff { .. }) => {}
@@ -230,6 +253,16 @@ impl Queue {
             }
         }
         hints.into_iter().for_each(|(key, hint)| self.requeue(&key, hint, now));
+    }
+
+    /// Requeues the pods that the change of another pod may help.
+    pub(crate) fn on_pod_change(&mut self, change: &PodChange, now: Instant) {
+        let helped = self.rejected.take_helped(|name, template| {
+            // The queue does not know which profile's arguments apply, so it asks them all.
+            let stages = self.config.profiles.iter().flat_map(|profile| profile.plugins(Stage::Filter));
+            name == EXTENDER || stages.filter(|plugin| plugin.name() == name).any(|plugin| plugin.requeues_on_pod(change, template))
+        });
+        helped.iter().for_each(|key| self.requeue(key, QueueingHint::AfterBackoff, now));
     }
 
     pub(crate) fn requeue(&mut self, key: &Key, hint: QueueingHint, now: Instant) {
@@ -286,9 +319,7 @@ impl Queue {
         if let Some(at) = state.timer() {
             self.timers.insert((at, key.clone()));
         } else {
-            for pods in self.rejected.values_mut() {
-                pods.remove(key);
-            }
+            self.rejected.remove(key);
         }
     }
 }

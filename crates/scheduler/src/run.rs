@@ -19,8 +19,8 @@ use crate::framework::TieBreak;
 use crate::metrics::{self, PendingGauges};
 use crate::scheduler::{Outcome, Scheduler, Update};
 
-/// No further pod is scheduled while this many actions are running.
-const MAX_CONCURRENT_ACTIONS: usize = 64;
+/// No further pod is scheduled while this many actions are running. The store commits concurrent bindings together.
+const MAX_CONCURRENT_ACTIONS: usize = 128;
 
 /// What the scheduler needs from the process that runs it.
 #[derive(Clone)]
@@ -105,6 +105,11 @@ fn subscribe<K: Kind>(
 async fn schedule(mut updates: UnboundedReceiver<Update>, executor: &Arc<Executor>, tasks: &mut JoinSet<(Arc<PodInfo>, Outcome)>) {
     let mut scheduler = Scheduler::new(executor.config.clone());
     let pending = PendingGauges::new();
+    let mut existing = Vec::new();
+    for _ in 0..updates.len() {
+        existing.extend(updates.try_recv().ok());
+    }
+    scheduler.load(existing, Instant::now());
     loop {
         for _ in 0..updates.len() {
             let Ok(update) = updates.try_recv() else { break };

@@ -12,10 +12,10 @@ use std::time::Instant;
 use tricorn_client::Key;
 
 pub(crate) use self::updates::Update;
-use crate::cache::{Cache, PodInfo};
+use crate::cache::{Cache, PodInfo, Templates};
 use crate::config::Config;
 use crate::extender::{Answer, Question};
-use crate::framework::{ClusterEvent, Preemption, QueueingHint, Release, Reservation, TieBreak};
+use crate::framework::{ClusterEvent, PodChange, Preemption, QueueingHint, Release, Reservation, TieBreak};
 use crate::queue::{Nominator, Queue};
 
 /// Reservations with the names of their plugins.
@@ -46,6 +46,8 @@ pub(crate) enum Action {
     ReportUnschedulable {
         message: String,
         nominated_node: Option<String>,
+        /// How many rejections the event stands for. With 0, none is written.
+        occurrences: u32,
     },
     ReportError {
         message: String,
@@ -79,6 +81,7 @@ struct PreBinding {
 pub(crate) struct Scheduler {
     config: Arc<Config>,
     cache: Cache,
+    templates: Templates,
     queue: Queue,
     nominator: Nominator,
     pre_binding: HashMap<Key, PreBinding>,
@@ -92,9 +95,9 @@ pub(crate) struct Scheduler {
 
 impl Scheduler {
     pub(crate) fn new(config: Arc<Config>) -> Self {
-        let (cache, nominator, pre_binding, actions) = Default::default();
+        let (cache, templates, nominator, pre_binding, actions) = Default::default();
         let queue = Queue::new(config.clone());
-        Self { config, cache, queue, nominator, pre_binding, next_pre_bind_check: None, actions, asking: None, answered: None }
+        Self { config, cache, templates, queue, nominator, pre_binding, next_pre_bind_check: None, actions, asking: None, answered: None }
     }
 
     /// Returns the next action to start. If none is pending, it schedules the next pod of the queue.
@@ -203,22 +206,35 @@ impl Scheduler {
     /// Takes an assumed pod off its node. Does nothing if the watch has shown it bound in the meantime.
     fn forget_assumed(&mut self, pod: &PodInfo, now: Instant) {
         if self.cache.pod(&pod.key).is_some_and(|cached| cached.node_name().is_none() && cached.is_same_pod(pod)) {
-            self.cache.remove_pod(&pod.key);
-            self.queue.on_event(&ClusterEvent::PodRemoved, now);
+            self.remove_pod(&pod.key, now);
+        }
+    }
+
+    fn remove_pod(&mut self, key: &Key, now: Instant) {
+        if let Some((old, node)) = self.cache.remove_pod(key) {
+            self.pod_changed(Some(&old), None, &node, now);
         }
     }
 
     fn set_nomination(&mut self, pod: &Arc<PodInfo>, node: Option<&str>, now: Instant) {
-        match node {
-            Some(node) if self.nominator.nominate(pod, node) => self.queue.on_event(&ClusterEvent::PodRemoved, now),
-            Some(_) => {}
-            None => self.remove_nomination(pod, now),
+        let Some(node) = node else { return self.remove_nomination(pod, now) };
+        if let Some(earlier) = self.nominator.nominate(pod, node) {
+            self.pod_changed(Some(pod), None, &earlier, now);
         }
     }
 
     fn remove_nomination(&mut self, pod: &PodInfo, now: Instant) {
-        if self.nominator.remove(pod) {
-            self.queue.on_event(&ClusterEvent::PodRemoved, now);
+        if let Some(node) = self.nominator.remove(pod) {
+            self.pod_changed(Some(pod), None, &node, now);
+        }
+    }
+
+    /// Requeues the pods that a change, which the cache shows already, may help. See [`PodChange`].
+    fn pod_changed(&mut self, old: Option<&PodInfo>, new: Option<&PodInfo>, node: &str, now: Instant) {
+        self.queue.on_pod_change(&PodChange { old, new, node: self.cache.node(node), cache: &self.cache }, now);
+        if new.is_none() {
+            // Even one that can no longer fit is tried, since that ends its nomination.
+            self.nominator.on_node(node).for_each(|key| self.queue.requeue(key, QueueingHint::AfterBackoff, now));
         }
     }
 }

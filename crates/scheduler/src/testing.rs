@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, from_value, json};
 
-use crate::cache::{Delta, PodInfo};
+use crate::cache::{Delta, PodInfo, Templates};
 use crate::config::Config;
 use crate::framework::{Profile, TieBreak};
 use crate::scheduler::{Action, Outcome, Scheduler, Update};
@@ -37,7 +37,7 @@ pub(crate) fn delta<K: tricorn_client::Kind>(object: Value) -> Delta<K> {
 }
 
 pub(crate) fn info(pod: Value) -> Arc<PodInfo> {
-    Arc::new(PodInfo::new(delta(pod).object))
+    Arc::new(PodInfo::new(delta(pod).object, &mut Templates::default()))
 }
 
 /// A node with 4 CPUs and its name as the label `host`.

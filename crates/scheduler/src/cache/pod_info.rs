@@ -1,96 +1,44 @@
 //! A pod with everything that plugins need of it, computed once.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, TopologySpreadConstraint, Volume, WeightedPodAffinityTerm};
+use k8s_openapi::api::core::v1::{Pod, PodCondition, Volume};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
-use kube::core::Selector;
-use tricorn_client::pod_resources::{HostPort, host_ports, pod_non_zero_requests, pod_requests_with_status};
 use tricorn_client::{Key, volumes};
 
-use super::{AffinityTerm, Resources, parse_selector};
+use super::{Template, Templates};
 use crate::SCHEDULER_NAME;
 
-/// One topology spread constraint.
+/// It dereferences to its [`Template`].
 #[derive(Clone, Debug)]
-pub(crate) struct SpreadConstraint {
-    pub(crate) topology_key: String,
-    pub(crate) max_skew: i64,
-    pub(crate) min_domains: Option<usize>,
-    pub(crate) selector: Option<Selector>,
-    /// `DoNotSchedule`, as opposed to `ScheduleAnyway`.
-    pub(crate) hard: bool,
-    /// Only nodes that match the pod's node affinity count.
-    pub(crate) honors_affinity: bool,
-    /// Only nodes whose taints the pod tolerates count.
-    pub(crate) honors_taints: bool,
+pub(crate) struct PodInfo {
+    /// The informer's own copy.
+    pub(crate) pod: Arc<Pod>,
+    pub(crate) key: Key,
+    /// The claims of its volumes, generic ephemeral ones included, each once.
+    pub(crate) claims: Vec<Key>,
+    pub(crate) template: Arc<Template>,
 }
 
-impl SpreadConstraint {
-    /// `selector` takes the place of the constraint's own.
-    pub(crate) fn new(constraint: &TopologySpreadConstraint, selector: Option<Selector>) -> Self {
-        Self {
-            topology_key: constraint.topology_key.clone(),
-            max_skew: i64::from(constraint.max_skew),
-            min_domains: constraint.min_domains.and_then(|count| usize::try_from(count).ok()),
-            // As upstream, an empty selector counts no pods.
-            selector: selector.filter(|selector| !selector.selects_all()),
-            hard: constraint.when_unsatisfiable == "DoNotSchedule",
-            honors_affinity: constraint.node_affinity_policy.as_deref() != Some("Ignore"),
-            honors_taints: constraint.node_taints_policy.as_deref() == Some("Honor"),
-        }
+impl Deref for PodInfo {
+    type Target = Template;
+
+    fn deref(&self) -> &Template {
+        &self.template
     }
 }
 
-#[derive(Clone, Debug)]
-pub(crate) struct PodInfo {
-    pub(crate) pod: Arc<Pod>,
-    pub(crate) key: Key,
-    pub(crate) priority: i32,
-    pub(crate) requests: Resources,
-    /// The requests that scoring uses, with defaults for containers that have none.
-    pub(crate) non_zero_requests: Resources,
-    pub(crate) ports: Vec<HostPort>,
-    /// The claims of its volumes, generic ephemeral ones included, each once.
-    pub(crate) claims: Vec<Key>,
-    pub(crate) affinity: Vec<AffinityTerm>,
-    pub(crate) anti_affinity: Vec<AffinityTerm>,
-    /// Preferred terms with their weights, which are negative for anti-affinity.
-    pub(crate) preferred: Vec<(i64, AffinityTerm)>,
-    pub(crate) spread: Vec<SpreadConstraint>,
-}
-
 impl PodInfo {
-    pub(crate) fn new(pod: Arc<Pod>) -> Self {
-        let affinity = pod.spec.as_ref().and_then(|spec| spec.affinity.clone()).unwrap_or_default();
-        let pod_affinity = affinity.pod_affinity.unwrap_or_default();
-        let anti_affinity = affinity.pod_anti_affinity.unwrap_or_default();
-        let terms = |terms: &Option<Vec<PodAffinityTerm>>| terms.iter().flatten().map(|term| AffinityTerm::of(term, &pod)).collect();
-        let weighted = |terms: &Option<Vec<WeightedPodAffinityTerm>>, sign: i64| {
-            let read = |term: &WeightedPodAffinityTerm| (sign * i64::from(term.weight), AffinityTerm::of(&term.pod_affinity_term, &pod));
-            terms.iter().flatten().map(read).collect::<Vec<_>>()
-        };
-        let mut preferred = weighted(&pod_affinity.preferred_during_scheduling_ignored_during_execution, 1);
-        preferred.extend(weighted(&anti_affinity.preferred_during_scheduling_ignored_during_execution, -1));
+    pub(crate) fn new(pod: Arc<Pod>, templates: &mut Templates) -> Self {
         let key = Key::of(pod.as_ref());
         let mut claims: Vec<Key> = volumes::claim_names(&pod).map(|name| Key::new(&key.namespace, name)).collect();
         claims.sort();
         claims.dedup();
-        Self {
-            key,
-            claims,
-            priority: pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0),
-            requests: pod_requests_with_status(&pod),
-            non_zero_requests: pod_non_zero_requests(&pod),
-            ports: host_ports(&pod),
-            affinity: terms(&pod_affinity.required_during_scheduling_ignored_during_execution),
-            anti_affinity: terms(&anti_affinity.required_during_scheduling_ignored_during_execution),
-            preferred,
-            spread: spread(&pod),
-            pod,
-        }
+        claims.shrink_to_fit();
+        Self { key, claims, template: templates.intern(Template::of(&pod)), pod }
     }
 
     /// Whether `other` is a version of this pod, and not another pod with the same name.
@@ -132,23 +80,19 @@ impl PodInfo {
         self.pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default()
     }
 
-    /// Whether it has pod affinity or anti-affinity terms of any kind.
-    pub(crate) fn has_affinity(&self) -> bool {
-        !(self.affinity.is_empty() && self.anti_affinity.is_empty() && self.preferred.is_empty())
+    /// Whether its PodScheduled condition says that it is unschedulable, with this message.
+    pub(crate) fn is_unschedulable_with(&self, message: &str) -> bool {
+        not_scheduled_condition(&self.pod)
+            .is_some_and(|condition| condition.reason.as_deref() == Some("Unschedulable") && condition.message.as_deref() == Some(message))
+    }
+
+    /// Whether affinity and spreading treat both pods alike.
+    pub(crate) fn counts_like(&self, other: &Self) -> bool {
+        self.template == other.template && self.labels() == other.labels() && self.is_terminating() == other.is_terminating()
     }
 }
 
-fn spread(pod: &Pod) -> Vec<SpreadConstraint> {
-    let Some(spec) = &pod.spec else { return Vec::new() };
-    let read = |constraint: &TopologySpreadConstraint| {
-        let mut selector = constraint.label_selector.clone();
-        for key in constraint.match_label_keys.iter().flatten() {
-            let value = pod.metadata.labels.as_ref().and_then(|labels| labels.get(key));
-            if let (Some(selector), Some(value)) = (&mut selector, value) {
-                selector.match_labels.get_or_insert_with(BTreeMap::new).insert(key.clone(), value.clone());
-            }
-        }
-        SpreadConstraint::new(constraint, parse_selector(selector.as_ref()))
-    };
-    spec.topology_spread_constraints.iter().flatten().map(read).collect()
+/// The PodScheduled condition, if it is false.
+pub(crate) fn not_scheduled_condition(pod: &Pod) -> Option<&PodCondition> {
+    pod.status.as_ref()?.conditions.iter().flatten().find(|condition| condition.type_ == "PodScheduled" && condition.status == "False")
 }

@@ -64,6 +64,10 @@ impl Storage {
         self.attachments.get(node).into_iter().flat_map(HashMap::values).filter_map(|name| self.volume(name))
     }
 
+    pub(crate) fn attachment_count(&self, node: &str) -> usize {
+        self.attachments.get(node).map_or(0, HashMap::len)
+    }
+
     pub(crate) fn volume(&self, name: &str) -> Option<&Arc<PersistentVolume>> {
         self.volumes.get(&Key::new("", name))
     }

@@ -1,9 +1,10 @@
 //! Small containers for the cache.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::hash::Hash;
 use std::sync::Arc;
 
+use ahash::HashMap;
 use kube::Resource;
 use tricorn_client::Key;
 
@@ -49,7 +50,7 @@ pub(crate) struct Counts<K>(HashMap<K, i64>);
 
 impl<K> Default for Counts<K> {
     fn default() -> Self {
-        Self(HashMap::new())
+        Self(HashMap::default())
     }
 }
 
@@ -73,6 +74,10 @@ impl<K: Clone + Eq + Hash> Counts<K> {
 
     pub(crate) fn get(&self, key: &K) -> i64 {
         self.0.get(key).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, i64)> {
+        self.0.iter().map(|(key, count)| (key, *count))
     }
 
     pub(crate) fn is_empty(&self) -> bool {

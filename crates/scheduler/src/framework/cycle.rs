@@ -96,10 +96,11 @@ pub(crate) fn feasible_nodes<'a>(
             Some(None) => Err((EXTENDER_NOT_ASKED, Rejection::unresolvable("node(s) have not been checked by the extenders yet"))),
         }
     };
-    let nominated = pod.nominated_node();
-    let others = cache.nodes().skip(start).chain(cache.nodes().take(start)).filter(|node| Some(node.name()) != nominated);
-    let nodes = nominated.and_then(|name| cache.node(name)).into_iter().chain(others);
-    let passes = |node: &&NodeInfo| filter(node).map_err(|(plugin, why)| error.record(node.name(), plugin, why)).is_ok();
+    let nominated = pod.nominated_node().and_then(|name| cache.node(name));
+    let (before, after) = cache.nodes.ids().split_at(start);
+    let others = after.iter().chain(before).filter(|id| nominated.is_none_or(|node| node.id != **id));
+    let nodes = nominated.into_iter().chain(others.map(|id| cache.nodes.at(*id)));
+    let passes = |node: &&NodeInfo| filter(node).map_err(|(plugin, why)| error.record(node.id, plugin, why)).is_ok();
     let wanted = nodes_to_find(cache.node_count(), profile.percentage_of_nodes_to_score);
     let feasible: Vec<&NodeInfo> = nodes.filter(passes).take(wanted).collect();
     error.filter_error =

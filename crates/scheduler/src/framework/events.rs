@@ -2,6 +2,8 @@
 
 use tricorn_client::Key;
 
+use crate::cache::{Cache, NodeInfo, PodInfo, Template};
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ClusterEvent {
     NodeAdded,
@@ -12,12 +14,6 @@ pub(crate) enum ClusterEvent {
     NodeAllocatable,
     NodeDeclaredFeatures,
     NamespaceLabels,
-    /// A pod was bound to a node, or the labels of a bound pod changed.
-    PodAssigned,
-    /// A pod stopped using a node: it was deleted, finished, failed to bind or lost its nomination.
-    PodRemoved,
-    /// The requests of a bound pod changed.
-    PodResized,
     /// This claim, or a volume that is reserved for it, was created or changed.
     Claim(Key),
     /// A volume without a claim was created or changed, or a pod gave up the volumes that were assumed for it.
@@ -32,6 +28,40 @@ pub(crate) enum ClusterEvent {
     /// A ResourceSlice or a DeviceTaintRule changed, or devices were freed.
     DevicesAvailable,
     DeviceClass,
+}
+
+/// A pod has taken or freed something on a node. These changes are frequent, so they are judged once for all pods of a template.
+pub(crate) struct PodChange<'a> {
+    /// The pod as it was. It is `None` if the pod is new on the node.
+    pub(crate) old: Option<&'a PodInfo>,
+    /// The pod as it is. It is `None` if the pod was deleted, finished, failed to bind or lost its nomination.
+    pub(crate) new: Option<&'a PodInfo>,
+    /// The node after the change, if it exists.
+    pub(crate) node: Option<&'a NodeInfo>,
+    pub(crate) cache: &'a Cache,
+}
+
+impl PodChange<'_> {
+    /// The pod, if it has left the node.
+    pub(crate) fn removed(&self) -> Option<&PodInfo> {
+        self.old.filter(|_| self.new.is_none())
+    }
+
+    /// Whether preemption, which failed for a reason that the queue does not know, may now work for the rejected pods.
+    pub(crate) fn may_allow_preemption(&self, rejected: &Template) -> bool {
+        let frees_node = self.old.is_some() && self.node.is_some_and(|node| node.has_pods_below(rejected.priority));
+        frees_node || self.may_allow_preemption_elsewhere(rejected)
+    }
+
+    /// The same for other nodes than the one that has changed.
+    pub(crate) fn may_allow_preemption_elsewhere(&self, rejected: &Template) -> bool {
+        let has_wide_rules = rejected.has_claims || !(rejected.anti_affinity.is_empty() && rejected.spread.is_empty());
+        self.old.is_some_and(|old| has_wide_rules || !old.anti_affinity.is_empty()) && self.cache.has_pods_below(rejected.priority)
+    }
+
+    pub(crate) fn versions(&self) -> impl Iterator<Item = &PodInfo> {
+        self.old.into_iter().chain(self.new)
+    }
 }
 
 /// When to try a rejected pod again after an event.

@@ -1,13 +1,17 @@
 //! Why a pod fits on no node, in upstream's format.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+
+use crate::cache::NodeId;
 
 /// Why a Filter rejected a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rejection {
-    pub(crate) reasons: Vec<Cow<'static, str>>,
+    /// The first is stored apart, so that most rejections allocate nothing.
+    reason: Cow<'static, str>,
+    more_reasons: Vec<Cow<'static, str>>,
     /// Whether removing pods from the node could change the result.
     pub(crate) resolvable: bool,
 }
@@ -15,12 +19,19 @@ pub(crate) struct Rejection {
 impl Rejection {
     /// Preemption may help.
     pub(crate) fn unschedulable(reason: impl Into<Cow<'static, str>>) -> Self {
-        Self { reasons: vec![reason.into()], resolvable: true }
+        Self { reason: reason.into(), more_reasons: Vec::new(), resolvable: true }
     }
 
     /// Preemption cannot help.
     pub(crate) fn unresolvable(reason: impl Into<Cow<'static, str>>) -> Self {
-        Self { reasons: vec![reason.into()], resolvable: false }
+        Self { reason: reason.into(), more_reasons: Vec::new(), resolvable: false }
+    }
+
+    /// Adds the reasons of `self` to a result, which is then resolvable only if both are.
+    pub(crate) fn add_to(self, result: &mut Result<(), Self>) {
+        let Err(earlier) = result else { return *result = Err(self) };
+        earlier.resolvable &= self.resolvable;
+        earlier.more_reasons.extend([self.reason].into_iter().chain(self.more_reasons));
     }
 }
 
@@ -31,7 +42,7 @@ pub(crate) struct FitError {
     pre_filter: Option<String>,
     /// The number of nodes that were rejected for each reason.
     reasons: BTreeMap<Cow<'static, str>, usize>,
-    resolvable_nodes: HashSet<String>,
+    resolvable_nodes: Vec<NodeId>,
     /// The plugins that rejected a node. Their events requeue the pod.
     pub(crate) plugins: BTreeSet<&'static str>,
     /// The message of PostFilter, which is appended.
@@ -49,21 +60,25 @@ impl FitError {
         Self { pre_filter: Some(reason), plugins: [plugin].into(), ..Self::new(node_count) }
     }
 
-    pub(crate) fn record(&mut self, node: &str, plugin: &'static str, rejection: Rejection) {
-        self.plugins.insert(plugin);
+    pub(crate) fn record(&mut self, node: NodeId, plugin: &'static str, rejection: Rejection) {
         if rejection.resolvable {
-            self.resolvable_nodes.insert(node.to_owned());
+            self.resolvable_nodes.push(node);
         }
-        rejection.reasons.into_iter().for_each(|reason| *self.reasons.entry(reason).or_insert(0) += 1);
+        self.plugins.insert(plugin);
+        self.count(rejection.reason, 1);
+        rejection.more_reasons.into_iter().for_each(|reason| self.count(reason, 1));
     }
 
-    pub(crate) fn resolvable_count(&self) -> usize {
-        self.resolvable_nodes.len()
+    /// Adds a number of nodes that were rejected for one reason.
+    pub(crate) fn count(&mut self, reason: Cow<'static, str>, nodes: usize) {
+        if nodes > 0 {
+            *self.reasons.entry(reason).or_insert(0) += nodes;
+        }
     }
 
-    /// Whether the node might pass the filters with fewer pods on it.
-    pub(crate) fn is_resolvable_on(&self, node: &str) -> bool {
-        self.resolvable_nodes.contains(node)
+    /// The nodes that might pass the filters with fewer pods on them.
+    pub(crate) fn resolvable_nodes(&self) -> &[NodeId] {
+        &self.resolvable_nodes
     }
 }
 
@@ -90,8 +105,8 @@ mod tests {
     #[test]
     fn the_message_has_upstreams_format() {
         let mut error = FitError::new(3);
-        error.record("w1", "NodeResourcesFit", Rejection::unschedulable("Insufficient cpu"));
-        for node in ["w2", "w3"] {
+        error.record(1, "NodeResourcesFit", Rejection::unschedulable("Insufficient cpu"));
+        for node in [2, 3] {
             error.record(node, "TaintToleration", Rejection::unresolvable("node(s) had untolerated taint(s)"));
         }
         error.post_filter = Some("preemption: 0/3 nodes are available: 3 Preemption is not helpful for scheduling.".into());

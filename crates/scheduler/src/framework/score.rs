@@ -4,15 +4,17 @@ use crate::cache::NodeInfo;
 
 pub(crate) const MAX_SCORE: i64 = 100;
 
+type ScoreAll<'a> = Box<dyn Fn(&[&NodeInfo]) -> Vec<i64> + 'a>;
+
 /// The Score stage of one plugin for one pod.
 pub(crate) struct Scorer<'a> {
-    score: Box<dyn Fn(&NodeInfo) -> i64 + 'a>,
+    score_all: ScoreAll<'a>,
     normalize: fn(&mut [i64]),
 }
 
 impl<'a> Scorer<'a> {
     pub(crate) fn new(score: impl Fn(&NodeInfo) -> i64 + 'a) -> Self {
-        Self { score: Box::new(score), normalize: |_| {} }
+        Self { score_all: Box::new(move |nodes| nodes.iter().map(|node| score(node)).collect()), normalize: |_| {} }
     }
 
     /// Adds the step that maps the raw scores of all nodes to the range from 0 to [`MAX_SCORE`].
@@ -22,7 +24,7 @@ impl<'a> Scorer<'a> {
 
     /// Adds the weighted score of each node to its total.
     pub(super) fn add_to(&self, totals: &mut [i64], nodes: &[&NodeInfo], weight: i64) {
-        let mut scores: Vec<i64> = nodes.iter().map(|node| (self.score)(node)).collect();
+        let mut scores = (self.score_all)(nodes);
         (self.normalize)(&mut scores);
         totals.iter_mut().zip(scores).for_each(|(total, score)| *total = total.saturating_add(weight * score));
     }

@@ -26,7 +26,7 @@ impl Plugin for DefaultBinder {
         Some(Box::pin(async move {
             let pods: Api<Pod> = Api::namespaced(api.client().clone(), &key.namespace);
             let params = PostParams { field_manager: Some(SCHEDULER_NAME.to_owned()), ..PostParams::default() };
-            let created = pods.create_subresource::<Binding, serde_json::Value>("binding", &key.name, &params, &binding).await;
+            let created = pods.create_subresource::<Binding, serde::de::IgnoredAny>("binding", &key.name, &params, &binding).await;
             created.context("bind", || format!("Pod {key} to node {node}")).map(drop)
         }))
     }

@@ -11,7 +11,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::core::{Selector, SelectorExt};
 use serde::Deserialize;
 
-use crate::cache::{Cache, NodeInfo, PodInfo, parse_selector};
+use crate::cache::{Cache, NodeId, NodeInfo, PodInfo, parse_selector};
 use crate::framework::args::{Args, decode, ensure};
 use crate::framework::{Filters, FitError, Plugin, PostFilterResult, Preemption, Profile, Rejection};
 
@@ -52,7 +52,7 @@ impl Plugin for DefaultPreemption {
         } else if has_terminating_victims(pod, cache, error) {
             PostFilterResult::Wait(not_eligible("a terminating pod on the nominated node"))
         } else {
-            let wanted = self.min_candidate_nodes_absolute.max(error.resolvable_count() * self.min_candidate_nodes_percentage / 100);
+            let wanted = self.min_candidate_nodes_absolute.max(error.resolvable_nodes().len() * self.min_candidate_nodes_percentage / 100);
             find_candidates(profile, pod, cache, error, wanted).map_or_else(PostFilterResult::Unschedulable, PostFilterResult::Preempt)
         })
     }
@@ -65,7 +65,7 @@ fn has_terminating_victims(pod: &PodInfo, cache: &Cache, error: &FitError) -> bo
         let mut conditions = other.pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
         conditions.any(|it| it.type_ == "DisruptionTarget" && it.status == "True" && it.reason.as_deref() == Some("PreemptionByScheduler"))
     };
-    let node = pod.nominated_node().filter(|name| error.is_resolvable_on(name)).and_then(|name| cache.node(name));
+    let node = pod.nominated_node().and_then(|name| cache.node(name)).filter(|node| error.resolvable_nodes().contains(&node.id));
     node.is_some_and(|node| node.pods.iter().any(|other| other.priority < pod.priority && other.is_terminating() && was_preempted(other)))
 }
 
@@ -73,28 +73,30 @@ fn has_terminating_victims(pod: &PodInfo, cache: &Cache, error: &FitError) -> bo
 fn find_candidates(profile: &Profile, pod: &PodInfo, cache: &Cache, error: &FitError, wanted: usize) -> Result<Vec<Preemption>, String> {
     let (mut candidates, mut failures): (Vec<Preemption>, _) = (Vec::new(), FitError::new(cache.node_count()));
     let mut budgets = Budgets { cache, by_namespace: HashMap::new() };
-    // PreFilter may visit every pod, and usually no pod has a lower priority, so it runs only when needed.
-    let mut filters = None;
-    for node in cache.nodes() {
-        if candidates.len() >= wanted && candidates.iter().any(|candidate| candidate.violations == 0) {
+    let resolvable = error.resolvable_nodes();
+    let mut with_victims: Vec<NodeId> = resolvable.iter().copied().filter(|id| cache.nodes.at(*id).has_pods_below(pod.priority)).collect();
+    with_victims.sort_unstable();
+    failures.count("Preemption is not helpful for scheduling".into(), cache.node_count() - resolvable.len());
+    failures.count(NO_VICTIMS.into(), resolvable.len() - with_victims.len());
+    // Usually no pod has a lower priority, so PreFilter runs only when needed.
+    let (mut filters, mut has_harmless_candidate) = (None, false);
+    for id in cache.nodes.ids().iter().filter(|id| with_victims.binary_search(id).is_ok()) {
+        if candidates.len() >= wanted && has_harmless_candidate {
             break;
         }
-        let victims = if !error.is_resolvable_on(node.name()) {
-            Err(Rejection::unresolvable("Preemption is not helpful for scheduling"))
-        } else if node.pods.iter().any(|other| other.priority < pod.priority)
-            && let Ok(filters) = filters.get_or_insert_with(|| Filters::new(profile, pod, cache))
-        {
-            select_victims(pod, filters, node, &mut budgets)
-        } else {
-            Err(Rejection::unresolvable(NO_VICTIMS))
+        let node = cache.nodes.at(*id);
+        let victims = match filters.get_or_insert_with(|| Filters::new(profile, pod, cache)) {
+            Ok(filters) => select_victims(pod, filters, node, &mut budgets),
+            Err(_) => Err(Rejection::unresolvable(NO_VICTIMS)),
         };
+        has_harmless_candidate |= victims.as_ref().is_ok_and(|victims| !victims.iter().any(|victim| victim.violates_budget));
         match victims {
             Ok(victims) => candidates.push(Preemption {
                 node: node.name().to_owned(),
                 violations: victims.iter().filter(|victim| victim.violates_budget).count(),
                 victims: victims.into_iter().map(|victim| victim.pod.clone()).collect(),
             }),
-            Err(rejection) => failures.record(node.name(), "DefaultPreemption", rejection),
+            Err(rejection) => failures.record(node.id, "DefaultPreemption", rejection),
         }
     }
     if candidates.is_empty() { Err(format!("preemption: {failures}")) } else { Ok(candidates) }

@@ -20,15 +20,15 @@ impl Plugin for ImageLocality {
         let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
         let volumes = pod.volumes().iter().filter_map(|volume| volume.image.as_ref()?.reference.as_deref());
         let names = containers.filter_map(|container| container.image.as_deref()).chain(volumes).map(with_tag);
-        let images: Vec<(i64, String)> = names.map(|name| (cache.nodes_with_image(&name), name)).collect();
-        if images.iter().all(|(nodes, _)| *nodes == 0) {
+        let images: Vec<_> = names.map(|name| cache.nodes.with_image(&name)).collect();
+        if images.iter().all(Option::is_none) {
             return None;
         }
         let all_nodes = i64::try_from(cache.node_count()).ok()?;
         let max_bytes = MAX_BYTES_PER_CONTAINER * i64::try_from(images.len()).ok()?;
         Some(Scorer::new(move |info| {
             // An image that few nodes have counts less, so that those nodes do not attract every pod.
-            let sizes = images.iter().filter_map(|(nodes, name)| Some(info.images.get(name)?.saturating_mul(*nodes) / all_nodes));
+            let sizes = images.iter().flatten().filter_map(|on| Some(on.get(&info.id)?.saturating_mul(on.len() as i64) / all_nodes));
             let bytes = sizes.fold(0, i64::saturating_add);
             MAX_SCORE * (bytes.clamp(MIN_BYTES, max_bytes) - MIN_BYTES) / (max_bytes - MIN_BYTES)
         }))

@@ -1,13 +1,12 @@
 //! Applies pod affinity and anti-affinity: the terms of the incoming pod, and those of existing pods that select it.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use serde::Deserialize;
 
-use crate::cache::{AffinityTerm, Cache, Counts, NodeInfo, PodInfo};
+use crate::cache::{AffinityTerm, Cache, DomainSums, NodeId, NodeInfo, PodInfo, PodSelector, Template, TermKind};
 use crate::framework::args::{Args, decode, ensure};
-use crate::framework::{ClusterEvent, Filter, MAX_SCORE, Plugin, PreFilterResult, Rejection, Scorer};
+use crate::framework::{ClusterEvent, Filter, MAX_SCORE, Plugin, PodChange, PreFilterResult, Rejection, Scorer};
 
 #[derive(Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
@@ -36,50 +35,61 @@ impl Plugin for InterPodAffinity {
     }
 
     fn requeues_on(&self, event: &ClusterEvent) -> bool {
-        use ClusterEvent::{NamespaceLabels, NodeLabels, NodeRemoved, PodAssigned, PodRemoved};
-        matches!(event, NodeLabels | NodeRemoved | NamespaceLabels | PodAssigned | PodRemoved)
+        matches!(event, ClusterEvent::NodeLabels | ClusterEvent::NodeRemoved | ClusterEvent::NamespaceLabels)
+    }
+
+    fn requeues_on_pod(&self, change: &PodChange, rejected: &Template) -> bool {
+        let is_selected = |pod: &PodInfo, terms: &[AffinityTerm]| terms.iter().any(|term| change.cache.selects(&term.selector, pod));
+        change.versions().any(|pod| is_selected(pod, &rejected.affinity))
+            || change.old.is_some_and(|old| is_selected(old, &rejected.anti_affinity))
+            || change.removed().is_some_and(|gone| !gone.anti_affinity.is_empty())
+            || change.may_allow_preemption(rejected)
     }
 
     fn pre_filter<'a>(&self, pod: &'a PodInfo, cache: &'a Cache) -> PreFilterResult<'a> {
-        let has_required_terms = !pod.affinity.is_empty() || !pod.anti_affinity.is_empty();
-        if !has_required_terms && !cache.has_pods_with_affinity() {
+        let mut existing_anti_affinity = SumsByKey::new(cache);
+        for term in cache.terms_selecting(pod).into_iter().filter(|term| term.kind == TermKind::AntiAffinity) {
+            let sums = existing_anti_affinity.of(&term.topology_key);
+            term.pods.iter().for_each(|(node, pods)| sums.add(*node, pods));
+        }
+        if pod.affinity.is_empty() && pod.anti_affinity.is_empty() && existing_anti_affinity.sums.is_empty() {
             return Ok(None);
         }
-        let matches_itself = pod.affinity.iter().all(|term| term.matches(&pod.pod, &cache.namespaces));
-        let (affinity, anti_affinity, existing_anti_affinity) = Default::default();
-        let mut matches = AffinityCounts { pod, cache, affinity, anti_affinity, existing_anti_affinity, matches_itself };
-        for node in cache.nodes() {
-            for other in if has_required_terms { &node.pods } else { &node.pods_with_affinity } {
-                matches.count_pod(other, node, 1);
-            }
+        let mut anti_affinity = SumsByKey::new(cache);
+        for term in &pod.anti_affinity {
+            let sums = anti_affinity.of(&term.topology_key);
+            cache.count_pods(&term.selector, |node, pods| sums.add(node, pods));
         }
-        Ok(Some(Box::new(matches)))
+        let (mut affinity, all_terms) = (SumsByKey::new(cache), PodSelector::all_of(&pod.affinity));
+        for term in &pod.affinity {
+            let sums = affinity.of(&term.topology_key);
+            cache.count_pods(&all_terms, |node, pods| sums.add(node, pods));
+            // A pod that is only nominated may never arrive, so it satisfies no affinity.
+            cache.nominated().filter(|(other, _)| cache.selects(&all_terms, other)).for_each(|(_, node)| sums.add(node, -1));
+        }
+        let matches_itself = cache.selects(&all_terms, pod);
+        Ok(Some(Box::new(AffinityCounts { pod, cache, all_terms, affinity, anti_affinity, existing_anti_affinity, matches_itself })))
     }
 
     fn pre_score<'a>(&self, pod: &'a PodInfo, cache: &'a Cache, _: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
-        if pod.preferred.is_empty() && (self.ignore_preferred_terms_of_existing_pods || !cache.has_pods_with_affinity()) {
+        if pod.preferred.is_empty() && self.ignore_preferred_terms_of_existing_pods {
             return None;
         }
-        // By topology key, then by value.
-        let mut weights: HashMap<&str, HashMap<&str, i64>> = HashMap::new();
-        for node in cache.nodes() {
-            let mut add = |term: &AffinityTerm, target: &PodInfo, weight: i64| {
-                if term.matches(&target.pod, &cache.namespaces)
-                    && let Some((key, value)) = domain(node, term)
-                {
-                    *weights.entry(key).or_default().entry(value).or_insert(0) += weight;
-                }
-            };
-            for (weight, term) in &pod.preferred {
-                node.pods.iter().for_each(|other| add(term, other, *weight));
-            }
-            for other in &node.pods_with_affinity {
-                other.preferred.iter().for_each(|(weight, term)| add(term, pod, *weight));
-                other.affinity.iter().for_each(|term| add(term, pod, self.hard_pod_affinity_weight));
-            }
+        let mut weights = SumsByKey::new(cache);
+        for (weight, term) in &pod.preferred {
+            let sums = weights.of(&term.topology_key);
+            cache.count_pods(&term.selector, |node, pods| sums.add(node, weight * pods));
         }
-        let score = move |node: &NodeInfo| weights.iter().filter_map(|(key, values)| values.get(node.labels().get(*key)?.as_str())).sum();
-        Some(Scorer::new(score).normalized_by(normalize))
+        for term in cache.terms_selecting(pod) {
+            let weight = match term.kind {
+                TermKind::Preferred(weight) => weight,
+                TermKind::Affinity => self.hard_pod_affinity_weight,
+                TermKind::AntiAffinity => continue,
+            };
+            let sums = weights.of(&term.topology_key);
+            term.pods.iter().for_each(|(node, pods)| sums.add(*node, weight * pods));
+        }
+        (!weights.sums.is_empty()).then(|| Scorer::new(move |node| weights.at(node.id).flatten().sum()).normalized_by(normalize))
     }
 }
 
@@ -90,59 +100,74 @@ fn normalize(scores: &mut [i64]) {
     scores.iter_mut().for_each(|score| *score = (MAX_SCORE * (*score - lowest)).checked_div(range).unwrap_or(0));
 }
 
-/// A topology domain: the key and value of a node label.
-type Domain<'a> = (&'a str, &'a str);
+/// Sums for the domains of a few topology keys.
+struct SumsByKey<'a> {
+    cache: &'a Cache,
+    sums: Vec<(String, DomainSums)>,
+}
 
-fn domain<'a>(node: &'a NodeInfo, term: &AffinityTerm) -> Option<Domain<'a>> {
-    node.labels().get_key_value(&term.topology_key).map(|(key, value)| (key.as_str(), value.as_str()))
+impl<'a> SumsByKey<'a> {
+    fn new(cache: &'a Cache) -> Self {
+        Self { cache, sums: Vec::new() }
+    }
+
+    fn of(&mut self, key: &str) -> &mut DomainSums {
+        let at = self.sums.iter().position(|(known, _)| known == key).unwrap_or_else(|| {
+            self.sums.push((key.to_owned(), DomainSums::new(self.cache.nodes.topology(key))));
+            self.sums.len() - 1
+        });
+        &mut self.sums[at].1
+    }
+
+    /// For each key, the sum of the node's domain, or `None` if the node lacks the key.
+    fn at(&self, node: NodeId) -> impl Iterator<Item = Option<i64>> {
+        self.sums.iter().map(move |(_, sums)| sums.get(node))
+    }
+
+    fn has_pods_near(&self, node: NodeId) -> bool {
+        self.at(node).flatten().any(|pods| pods > 0)
+    }
 }
 
 /// The Filter state: per topology domain, the number of existing pods that affect the incoming pod.
 struct AffinityCounts<'a> {
     pod: &'a PodInfo,
     cache: &'a Cache,
-    /// Pods that match all of its required affinity terms.
-    affinity: Counts<Domain<'a>>,
+    /// Selects the pods that match all of its required affinity terms.
+    all_terms: PodSelector,
+    /// Pods that `all_terms` selects.
+    affinity: SumsByKey<'a>,
     /// Pods that match one of its required anti-affinity terms.
-    anti_affinity: Counts<Domain<'a>>,
+    anti_affinity: SumsByKey<'a>,
     /// Pods whose required anti-affinity selects it.
-    existing_anti_affinity: Counts<Domain<'a>>,
+    existing_anti_affinity: SumsByKey<'a>,
     /// Whether the incoming pod matches its own affinity terms, and so may be the first pod of its group.
     matches_itself: bool,
 }
 
-fn count_terms<'a, 't>(counts: &mut Counts<Domain<'a>>, node: &'a NodeInfo, terms: impl Iterator<Item = &'t AffinityTerm>, delta: i64) {
-    terms.filter_map(|term| domain(node, term)).for_each(|domain| counts.add(&domain, delta));
-}
-
 impl<'a> Filter<'a> for AffinityCounts<'a> {
     fn count_pod(&mut self, other: &PodInfo, node: &'a NodeInfo, delta: i64) {
-        let (pod, namespaces) = (self.pod, &self.cache.namespaces);
-        let selecting_pod = other.anti_affinity.iter().filter(|term| term.matches(&pod.pod, namespaces));
-        count_terms(&mut self.existing_anti_affinity, node, selecting_pod, delta);
-        count_terms(&mut self.anti_affinity, node, pod.anti_affinity.iter().filter(|term| term.matches(&other.pod, namespaces)), delta);
-        // A pod that is only nominated may never arrive, so it satisfies no affinity.
-        if !pod.affinity.is_empty()
-            && pod.affinity.iter().all(|term| term.matches(&other.pod, namespaces))
-            && self.cache.pod(&other.key).is_some()
-        {
-            count_terms(&mut self.affinity, node, pod.affinity.iter(), delta);
+        let (pod, cache) = (self.pod, self.cache);
+        for term in other.anti_affinity.iter().filter(|term| cache.selects(&term.selector, pod)) {
+            self.existing_anti_affinity.of(&term.topology_key).add(node.id, delta);
+        }
+        for term in pod.anti_affinity.iter().filter(|term| cache.selects(&term.selector, other)) {
+            self.anti_affinity.of(&term.topology_key).add(node.id, delta);
+        }
+        if !pod.affinity.is_empty() && cache.selects(&self.all_terms, other) && cache.pod(&other.key).is_some() {
+            pod.affinity.iter().for_each(|term| self.affinity.of(&term.topology_key).add(node.id, delta));
         }
     }
 
     fn filter(&self, node: &NodeInfo) -> Result<(), Rejection> {
-        let has_match = |counts: &Counts<Domain>, term: &AffinityTerm| domain(node, term).is_some_and(|domain| counts.get(&domain) > 0);
-        if !self.pod.affinity.iter().all(|term| has_match(&self.affinity, term)) {
-            let has_keys = self.pod.affinity.iter().all(|term| domain(node, term).is_some());
-            if !(self.affinity.is_empty() && self.matches_itself && has_keys) {
-                return Err(Rejection::unresolvable("node(s) didn't match pod affinity rules"));
-            }
+        let is_first = || self.matches_itself && self.affinity.sums.iter().all(|(_, sums)| sums.total == 0);
+        if !self.affinity.at(node.id).all(|pods| pods.is_some_and(|pods| pods > 0 || is_first())) {
+            return Err(Rejection::unresolvable("node(s) didn't match pod affinity rules"));
         }
-        if self.pod.anti_affinity.iter().any(|term| has_match(&self.anti_affinity, term)) {
+        if self.anti_affinity.has_pods_near(node.id) {
             return Err(Rejection::unschedulable("node(s) didn't match pod anti-affinity rules"));
         }
-        let existing = &self.existing_anti_affinity;
-        if !existing.is_empty() && node.labels().iter().any(|(key, value)| existing.get(&(key.as_str(), value.as_str())) > 0) {
+        if self.existing_anti_affinity.has_pods_near(node.id) {
             return Err(Rejection::unschedulable("node(s) didn't satisfy existing pods anti-affinity rules"));
         }
         Ok(())

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{self, NodeSelectorRequirement, NodeSelectorTerm, PreferredSchedulingTerm};
+use k8s_openapi::api::core::v1::{self, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PreferredSchedulingTerm};
 use serde::Deserialize;
-use tricorn_client::scheduling::{matches_node_affinity, matches_selector, matches_term};
 
 use crate::cache::{Cache, NodeInfo, PodInfo};
 use crate::framework::args::{Args, check_each, check_name, decode, ensure, strict};
@@ -40,26 +39,32 @@ impl Plugin for NodeAffinity {
         *event == ClusterEvent::NodeLabels
     }
 
-    fn pre_filter<'a>(&'a self, pod: &'a PodInfo, _: &'a Cache) -> PreFilterResult<'a> {
-        let added = self.added_affinity.required_during_scheduling_ignored_during_execution.as_ref();
+    fn pre_filter<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache) -> PreFilterResult<'a> {
+        let added = cache.nodes.matcher(None, self.added_affinity.required_during_scheduling_ignored_during_execution.as_ref());
+        let own = cache.node_affinity(pod);
+        if added.is_none() && own.is_none() {
+            return Ok(None);
+        }
         filter_with(move |info| {
-            if added.is_some_and(|selector| !matches_selector(selector, &info.node)) {
+            if added.as_ref().is_some_and(|added| !added.matches(info)) {
                 return Err(Rejection::unresolvable("node(s) didn't match scheduler-enforced node affinity"));
             }
-            matches_node_affinity(&pod.pod, &info.node)
-                .ok_or_else(|| Rejection::unresolvable("node(s) didn't match Pod's node affinity/selector"))
+            let matches = own.as_ref().is_none_or(|own| own.matches(info));
+            matches.ok_or_else(|| Rejection::unresolvable("node(s) didn't match Pod's node affinity/selector"))
         })
     }
 
-    fn pre_score<'a>(&'a self, pod: &'a PodInfo, _: &'a Cache, _: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
+    fn pre_score<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache, _: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
         let own = pod.pod.spec.as_ref()?.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
-        let terms: Vec<&PreferredSchedulingTerm> = own.into_iter().chain([&self.added_affinity]).flat_map(preferred).collect();
+        let read = |term: &PreferredSchedulingTerm| {
+            let selector = NodeSelector { node_selector_terms: vec![term.preference.clone()] };
+            Some((i64::from(term.weight), cache.nodes.matcher(None, Some(&selector))?))
+        };
+        let terms: Vec<_> = own.into_iter().chain([&self.added_affinity]).flat_map(preferred).filter_map(read).collect();
         if terms.is_empty() {
             return None;
         }
-        let matching_weight = move |info: &NodeInfo| {
-            terms.iter().filter(|term| matches_term(&term.preference, &info.node)).map(|term| i64::from(term.weight)).sum()
-        };
+        let matching_weight = move |info: &NodeInfo| terms.iter().filter(|(_, nodes)| nodes.matches(info)).map(|(weight, _)| weight).sum();
         Some(Scorer::new(matching_weight).normalized_by(normalize))
     }
 }

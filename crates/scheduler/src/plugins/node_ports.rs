@@ -1,7 +1,7 @@
 //! Rejects nodes on which one of the pod's host ports is in use.
 
-use crate::cache::{Cache, PodInfo};
-use crate::framework::{ClusterEvent, Plugin, PreFilterResult, Rejection, filter_with};
+use crate::cache::{Cache, PodInfo, Template};
+use crate::framework::{Plugin, PodChange, PreFilterResult, Rejection, filter_with};
 
 pub(super) struct NodePorts;
 
@@ -10,8 +10,9 @@ impl Plugin for NodePorts {
         "NodePorts"
     }
 
-    fn requeues_on(&self, event: &ClusterEvent) -> bool {
-        *event == ClusterEvent::PodRemoved
+    fn requeues_on_pod(&self, change: &PodChange, rejected: &Template) -> bool {
+        change.removed().is_some_and(|gone| gone.ports.iter().any(|freed| rejected.ports.iter().any(|wanted| wanted.port == freed.port)))
+            || change.may_allow_preemption(rejected)
     }
 
     fn pre_filter<'a>(&self, pod: &'a PodInfo, _: &'a Cache) -> PreFilterResult<'a> {

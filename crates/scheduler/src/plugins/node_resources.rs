@@ -2,15 +2,16 @@
 
 mod scoring;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use serde::Deserialize;
 use tricorn_client::pod_resources::is_extended;
 
 use self::scoring::{ScoringStrategy, Weights};
-use crate::cache::{Cache, NodeInfo, PodInfo, Resources};
+use crate::cache::{Cache, NodeInfo, PodInfo, Resources, Template};
 use crate::framework::args::{Args, check_name, decode, ensure};
-use crate::framework::{ClusterEvent, Plugin, PreFilterResult, Rejection, Scorer, filter_with};
+use crate::framework::{ClusterEvent, Plugin, PodChange, PreFilterResult, Rejection, Scorer, filter_with};
 
 /// Rejects nodes without capacity for the pod, and by default prefers those with more left.
 #[derive(Default, Deserialize)]
@@ -44,42 +45,68 @@ impl Plugin for NodeResourcesFit {
     }
 
     fn requeues_on(&self, event: &ClusterEvent) -> bool {
-        matches!(event, ClusterEvent::NodeAllocatable | ClusterEvent::PodRemoved | ClusterEvent::PodResized | ClusterEvent::DeviceClass)
+        matches!(event, ClusterEvent::NodeAllocatable | ClusterEvent::DeviceClass)
+    }
+
+    fn requeues_on_pod(&self, change: &PodChange, rejected: &Template) -> bool {
+        let Some(old) = change.old else { return false };
+        if change.may_allow_preemption_elsewhere(rejected) {
+            return true;
+        }
+        let Some(node) = change.node.filter(|_| change.new.is_none_or(|new| new.requests != old.requests)) else { return false };
+        let after_preemption = node.has_pods_below(rejected.priority).then(|| node.with_only(|other| other.priority >= rejected.priority));
+        self.demand(rejected, change.cache).fits(after_preemption.as_ref().unwrap_or(node)).is_ok()
     }
 
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache) -> PreFilterResult<'a> {
-        filter_with(|info| self.fits(pod, info, cache))
+        let demand = self.demand(pod, cache);
+        filter_with(move |info| demand.fits(info))
     }
 
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, _: &'a Cache, _: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
-        Some(Scorer::new(|info| self.scoring_strategy.score(pod, info)))
+        Some(Scorer::new(self.scoring_strategy.scorer(pod)))
+    }
+}
+
+/// The requests of one pod that Filter checks.
+struct Demand<'a> {
+    requests: &'a Resources,
+    /// Other resources by name, and whether a DeviceClass provides them.
+    others: Vec<(&'a str, i64, bool)>,
+}
+
+impl Demand<'_> {
+    fn fits(&self, info: &NodeInfo) -> Result<(), Rejection> {
+        let mut result = Ok(());
+        if i64::try_from(info.pods.len()).unwrap_or(i64::MAX) >= info.allowed_pods {
+            Rejection::unschedulable("Too many pods").add_to(&mut result);
+        }
+        let mut compare = |reason: &dyn Fn() -> Cow<'static, str>, request: i64, allocatable: i64, requested: i64| {
+            if request > 0 && request > allocatable - requested {
+                let rejection = if request <= allocatable { Rejection::unschedulable(reason()) } else { Rejection::unresolvable(reason()) };
+                rejection.add_to(&mut result);
+            }
+        };
+        let (requests, allocatable, requested) = (self.requests, &info.allocatable, &info.requested);
+        compare(&|| "Insufficient cpu".into(), requests.milli_cpu, allocatable.milli_cpu, requested.milli_cpu);
+        compare(&|| "Insufficient memory".into(), requests.memory, allocatable.memory, requested.memory);
+        compare(&|| "Insufficient ephemeral-storage".into(), requests.ephemeral, allocatable.ephemeral, requested.ephemeral);
+        for &(name, request, has_class) in &self.others {
+            let amount = |resources: &Resources| resources.others.get(name).copied().unwrap_or(0);
+            // DynamicResources provides a resource from a DeviceClass on nodes that have none of it.
+            if !has_class || amount(allocatable) > 0 {
+                compare(&|| format!("Insufficient {name}").into(), request, amount(allocatable), amount(requested));
+            }
+        }
+        result
     }
 }
 
 impl NodeResourcesFit {
-    fn fits(&self, pod: &PodInfo, info: &NodeInfo, cache: &Cache) -> Result<(), Rejection> {
-        let mut rejection = Rejection { reasons: Vec::new(), resolvable: true };
-        if i64::try_from(info.pods.len()).unwrap_or(i64::MAX) >= info.allowed_pods {
-            rejection.reasons.push("Too many pods".into());
-        }
-        let mut compare = |name: &str, request: i64, allocatable: i64, requested: i64| {
-            if request > 0 && request > allocatable - requested {
-                rejection.reasons.push(format!("Insufficient {name}").into());
-                rejection.resolvable &= request <= allocatable;
-            }
-        };
-        let (requests, allocatable, requested) = (&pod.requests, &info.allocatable, &info.requested);
-        compare("cpu", requests.milli_cpu, allocatable.milli_cpu, requested.milli_cpu);
-        compare("memory", requests.memory, allocatable.memory, requested.memory);
-        compare("ephemeral-storage", requests.ephemeral, allocatable.ephemeral, requested.ephemeral);
-        for (name, request) in requests.others.iter().filter(|(name, _)| !self.ignores(name)) {
-            let amount = |resources: &Resources| resources.others.get(name).copied().unwrap_or(0);
-            // DynamicResources provides a resource from a DeviceClass on nodes that have none of it.
-            if amount(allocatable) > 0 || cache.devices.class_for_resource(name).is_none() {
-                compare(name, *request, amount(allocatable), amount(requested));
-            }
-        }
-        rejection.reasons.is_empty().ok_or(rejection)
+    fn demand<'a>(&self, pod: &'a Template, cache: &Cache) -> Demand<'a> {
+        let checked = pod.requests.others.iter().filter(|(name, _)| !self.ignores(name));
+        let others = checked.map(|(name, request)| (name.as_str(), *request, cache.devices.class_for_resource(name).is_some()));
+        Demand { requests: &pod.requests, others: others.collect() }
     }
 
     fn ignores(&self, name: &str) -> bool {
@@ -107,6 +134,6 @@ impl Plugin for NodeResourcesBalancedAllocation {
     }
 
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, _: &'a Cache, _: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
-        Some(Scorer::new(|info| self.resources.balance_score(pod, info)))
+        Some(Scorer::new(self.resources.balance_scorer(pod)))
     }
 }

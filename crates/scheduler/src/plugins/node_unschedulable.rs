@@ -22,9 +22,6 @@ impl Plugin for NodeUnschedulable {
         if find_toleration(&pod.pod, &taint).is_some() {
             return Ok(None);
         }
-        filter_with(|info| match info.node.spec.as_ref().and_then(|spec| spec.unschedulable) {
-            Some(true) => Err(Rejection::unresolvable("node(s) were unschedulable")),
-            _ => Ok(()),
-        })
+        filter_with(|info| (!info.is_cordoned).ok_or_else(|| Rejection::unresolvable("node(s) were unschedulable")))
     }
 }

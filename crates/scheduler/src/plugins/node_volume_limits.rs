@@ -6,8 +6,8 @@ use std::collections::{BTreeSet, HashSet};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use tricorn_client::Key;
 
-use crate::cache::{Cache, NodeInfo, PodInfo, Storage};
-use crate::framework::{ClusterEvent, Plugin, PreFilterResult, QueueingHint, Rejection, filter_with};
+use crate::cache::{Cache, NodeInfo, PodInfo, Storage, Template};
+use crate::framework::{ClusterEvent, Plugin, PodChange, PreFilterResult, QueueingHint, Rejection, filter_with};
 
 pub(super) struct NodeVolumeLimits;
 
@@ -17,7 +17,11 @@ impl Plugin for NodeVolumeLimits {
     }
 
     fn requeues_on(&self, event: &ClusterEvent) -> bool {
-        matches!(event, ClusterEvent::VolumeLimits | ClusterEvent::PodRemoved | ClusterEvent::Claim(_))
+        matches!(event, ClusterEvent::VolumeLimits | ClusterEvent::Claim(_))
+    }
+
+    fn requeues_on_pod(&self, change: &PodChange, rejected: &Template) -> bool {
+        change.removed().is_some_and(|gone| gone.has_claims) || change.may_allow_preemption(rejected)
     }
 
     fn queueing_hint(&self, event: &ClusterEvent, pod: &PodInfo) -> QueueingHint {
@@ -76,6 +80,12 @@ impl<'a> CsiVolume<'a> {
 
 fn fits<'a>(wanted: &HashSet<CsiVolume<'a>>, node: &NodeInfo, storage: &'a Storage) -> bool {
     let Some(csi_node) = storage.csi_nodes.get(&Key::new("", node.name())) else { return true };
+    // Most nodes are far from any limit, which shows without looking up their claims.
+    let limits = csi_node.spec.drivers.iter().filter_map(|driver| usize::try_from(driver.allocatable.as_ref()?.count?).ok());
+    let at_most = || wanted.len() + storage.attachment_count(node.name()) + node.pods.iter().map(|pod| pod.claims.len()).sum::<usize>();
+    if limits.min().is_none_or(|lowest| at_most() <= lowest) {
+        return true;
+    }
     let of_pods = node.pods.iter().flat_map(|pod| &pod.claims).filter_map(|claim| CsiVolume::of_claim(claim, storage));
     // A volume whose pods are gone takes its place until it is detached.
     let attached = storage.attached_to(node.name()).filter_map(|volume| CsiVolume::of_volume(volume));

@@ -2,16 +2,14 @@
 
 mod defaults;
 
-use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use kube::core::SelectorExt;
-use tricorn_client::scheduling::{find_untolerated_taint, matches_node_affinity};
+use tricorn_client::scheduling::find_untolerated_taint;
 
 use self::defaults::Defaults;
-use crate::cache::{Cache, NodeInfo, PodInfo, SpreadConstraint};
+use crate::cache::{Cache, DomainSums, NodeId, NodeInfo, NodeMatcher, PodInfo, SpreadConstraint, Template};
 use crate::framework::args::{Args, decode};
-use crate::framework::{ClusterEvent, Filter, MAX_SCORE, Plugin, PreFilterResult, Rejection, Scorer};
+use crate::framework::{ClusterEvent, Filter, MAX_SCORE, Plugin, PodChange, PreFilterResult, Rejection, Scorer};
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
 /// The raw score of a node that lacks a topology key. Other raw scores are not negative.
@@ -42,18 +40,32 @@ impl Plugin for PodTopologySpread {
     }
 
     fn requeues_on(&self, event: &ClusterEvent) -> bool {
-        use ClusterEvent::{NodeLabels, NodeRemoved, NodeTaints, PodAssigned, PodRemoved};
-        matches!(event, NodeLabels | NodeTaints | NodeRemoved | PodAssigned | PodRemoved)
+        matches!(event, ClusterEvent::NodeLabels | ClusterEvent::NodeTaints | ClusterEvent::NodeRemoved)
+    }
+
+    fn requeues_on_pod(&self, change: &PodChange, rejected: &Template) -> bool {
+        let counts_it = |constraint: &SpreadConstraint| change.versions().any(|pod| change.cache.selects(&constraint.selector, pod));
+        // The selector of the profile's constraints is not part of the template.
+        rejected.spread.is_empty()
+            || rejected.spread.iter().any(|constraint| constraint.hard && counts_it(constraint))
+            || change.may_allow_preemption(rejected)
     }
 
     fn pre_filter<'a>(&self, pod: &'a PodInfo, cache: &'a Cache) -> PreFilterResult<'a> {
-        let hard = self.constraints(pod, cache, true).into_iter();
-        let mut spread_counts = SpreadCounts { pod, all: hard.map(|constraint| DomainCounts::new(constraint, pod)).collect() };
-        if spread_counts.all.is_empty() {
+        let constraints = self.constraints(pod, cache, true);
+        if constraints.is_empty() {
             return Ok(None);
         }
-        cache.nodes().for_each(|node| spread_counts.add(node, |constraint| matching_pods(constraint, pod, node)));
-        Ok(Some(Box::new(spread_counts)))
+        let inclusion = NodeInclusion::new(pod, cache);
+        let topologies: Vec<_> = constraints.iter().map(|constraint| cache.nodes.topology(&constraint.topology_key)).collect();
+        let count = |(constraint, topology): (SpreadConstraint, &Arc<_>)| {
+            // Only nodes that have the topology keys of all constraints count.
+            let has_keys = |node: NodeId| topologies.iter().all(|topology| topology.domain(node).is_some());
+            let nodes = cache.nodes.ids().iter().copied().filter(|node| has_keys(*node) && inclusion.includes(&constraint, *node));
+            let nodes: Vec<NodeId> = nodes.collect();
+            DomainCounts::new(constraint, DomainSums::new(Arc::clone(topology)), &nodes, pod, cache)
+        };
+        Ok(Some(Box::new(SpreadCounts { cache, all: constraints.into_iter().zip(&topologies).map(count).collect() })))
     }
 
     fn pre_score<'a>(&self, pod: &'a PodInfo, cache: &'a Cache, feasible: &[&'a NodeInfo]) -> Option<Scorer<'a>> {
@@ -63,131 +75,152 @@ impl Plugin for PodTopologySpread {
         if constraints.is_empty() {
             return None;
         }
-        let is_ignored = move |node: &NodeInfo, constraints: &[SpreadConstraint]| {
-            !is_default && !constraints.iter().all(|constraint| node.labels().contains_key(&constraint.topology_key))
-        };
-        let scored: Vec<&NodeInfo> = feasible.iter().copied().filter(|node| !is_ignored(node, &constraints)).collect();
-        let counts: Vec<_> = constraints.iter().map(|constraint| count_by_domain(constraint, pod, cache, &scored)).collect();
-        // A key with many domains has few pods in each, so one pod weighs more there.
-        let weights: Vec<f64> = counts.iter().map(|counts| (counts.len() as f64 + 2.0).ln()).collect();
+        let mut counts: Vec<_> =
+            constraints.iter().map(|constraint| DomainSums::new(cache.nodes.topology(&constraint.topology_key))).collect();
+        let is_ignored = move |node: NodeId, counts: &[DomainSums]| !is_default && counts.iter().any(|counts| counts.get(node).is_none());
+        let scored: Vec<NodeId> = feasible.iter().map(|node| node.id).filter(|node| !is_ignored(*node, &counts)).collect();
+        let (inclusion, is_scored) = (NodeInclusion::new(pod, cache), Flags::of(scored.iter().map(|node| *node as usize)));
+        let mut weights = Vec::new();
+        for (constraint, counts) in constraints.iter().zip(&mut counts) {
+            // Each hostname is one node, so other nodes do not matter.
+            let is_by_node = constraint.topology_key == HOSTNAME;
+            cache.count_pods(&constraint.selector, |node, pods| {
+                if (!is_by_node || is_scored.has(node as usize)) && inclusion.includes(constraint, node) {
+                    counts.add(node, pods);
+                }
+            });
+            // A key with many domains has few pods in each, so one pod weighs more there.
+            let domains = Flags::of(scored.iter().filter_map(|node| counts.topology.domain(*node)));
+            weights.push(((domains.count as f64 + 2.0).ln(), (constraint.max_skew - 1) as f64));
+        }
         let score = move |node: &NodeInfo| {
-            if is_ignored(node, &constraints) {
+            if is_ignored(node.id, &counts) {
                 return IGNORED;
             }
-            let terms = constraints.iter().zip(&counts).zip(&weights).filter_map(|((constraint, counts), weight)| {
-                Some(*counts.get(domain(constraint, node)?)? as f64 * weight + (constraint.max_skew - 1) as f64)
-            });
+            let terms =
+                counts.iter().zip(&weights).filter_map(|(counts, (weight, skew))| Some(counts.get(node.id)? as f64 * weight + skew));
             terms.sum::<f64>().round() as i64
         };
         Some(Scorer::new(score).normalized_by(normalize))
     }
 }
 
-fn domain<'a>(constraint: &SpreadConstraint, node: &'a NodeInfo) -> Option<&'a str> {
-    node.labels().get(&constraint.topology_key).map(String::as_str)
+/// A set of small integers.
+struct Flags {
+    flags: Vec<bool>,
+    count: usize,
 }
 
-/// Whether the constraint's node inclusion policies let the node's pods count.
-fn includes_node(constraint: &SpreadConstraint, pod: &PodInfo, node: &NodeInfo) -> bool {
-    (!constraint.honors_affinity || matches_node_affinity(&pod.pod, &node.node))
-        && (!constraint.honors_taints || find_untolerated_taint(&node.node, &pod.pod, &["NoSchedule", "NoExecute"]).is_none())
+impl Flags {
+    fn of(members: impl Iterator<Item = usize> + Clone) -> Self {
+        let mut flags = vec![false; members.clone().max().map_or(0, |last| last + 1)];
+        let count = members.filter(|member| !std::mem::replace(&mut flags[*member], true)).count();
+        Self { flags, count }
+    }
+
+    fn has(&self, member: usize) -> bool {
+        self.flags.get(member) == Some(&true)
+    }
 }
 
-/// Whether a constraint of `pod` counts `other`.
-fn selects(constraint: &SpreadConstraint, pod: &PodInfo, other: &PodInfo) -> bool {
-    let matches_labels = || constraint.selector.as_ref().is_some_and(|selector| selector.matches(other.labels()));
-    other.key.namespace == pod.key.namespace && !other.is_terminating() && matches_labels()
+/// Applies the node inclusion policies of one pod's constraints.
+struct NodeInclusion<'a> {
+    pod: &'a PodInfo,
+    cache: &'a Cache,
+    affinity: Option<Arc<NodeMatcher>>,
 }
 
-fn matching_pods(constraint: &SpreadConstraint, pod: &PodInfo, node: &NodeInfo) -> i64 {
-    node.pods.iter().map(|other| i64::from(selects(constraint, pod, other))).sum()
+impl<'a> NodeInclusion<'a> {
+    fn new(pod: &'a PodInfo, cache: &'a Cache) -> Self {
+        Self { pod, cache, affinity: cache.node_affinity(pod) }
+    }
+
+    /// Whether the node's pods count.
+    fn includes(&self, constraint: &SpreadConstraint, node: NodeId) -> bool {
+        let node = self.cache.nodes.at(node);
+        let is_tolerated = || !node.has_taints || find_untolerated_taint(&node.node, &self.pod.pod, &["NoSchedule", "NoExecute"]).is_none();
+        (!constraint.honors_affinity || self.affinity.as_ref().is_none_or(|affinity| affinity.matches(node)))
+            && (!constraint.honors_taints || is_tolerated())
+    }
 }
 
 /// The number of matching pods in each domain of one hard constraint.
-struct DomainCounts<'a> {
+struct DomainCounts {
     constraint: SpreadConstraint,
-    counts: HashMap<&'a str, i64>,
-    /// The same counts, ordered so that the emptiest domain comes first.
-    by_count: BTreeSet<(i64, &'a str)>,
+    /// The nodes whose pods count.
+    nodes: Flags,
+    counts: DomainSums,
+    /// By number of pods, how many of the domains of `nodes` have it.
+    histogram: Vec<u32>,
+    /// The count of the emptiest of those domains.
+    minimum: usize,
+    /// Whether there are at least `minDomains`.
+    has_enough_domains: bool,
     /// 1 if the incoming pod matches the constraint itself.
     incoming: i64,
 }
 
-impl<'a> DomainCounts<'a> {
-    fn new(constraint: SpreadConstraint, pod: &PodInfo) -> Self {
-        Self { incoming: i64::from(selects(&constraint, pod, pod)), constraint, counts: HashMap::new(), by_count: BTreeSet::new() }
+impl DomainCounts {
+    fn new(constraint: SpreadConstraint, mut counts: DomainSums, included: &[NodeId], pod: &PodInfo, cache: &Cache) -> Self {
+        let nodes = Flags::of(included.iter().map(|node| *node as usize));
+        cache.count_pods(&constraint.selector, |node, pods| {
+            if nodes.has(node as usize) {
+                counts.add(node, pods);
+            }
+        });
+        let domains = Flags::of(included.iter().filter_map(|node| counts.topology.domain(*node)));
+        let mut histogram = vec![0; counts.sums.iter().max().map_or(0, |most| *most as usize) + 1];
+        for (_, pods) in counts.sums.iter().enumerate().filter(|(domain, _)| domains.has(*domain)) {
+            histogram[*pods as usize] += 1;
+        }
+        Self {
+            minimum: histogram.iter().position(|domains| *domains > 0).unwrap_or(0),
+            has_enough_domains: constraint.min_domains.is_none_or(|least| domains.count >= least),
+            incoming: i64::from(cache.selects(&constraint.selector, pod)),
+            constraint,
+            nodes,
+            counts,
+            histogram,
+        }
     }
 
-    fn add(&mut self, domain: &'a str, pods: i64) {
-        let count = self.counts.entry(domain).or_insert(0);
-        self.by_count.remove(&(*count, domain));
-        *count += pods;
-        self.by_count.insert((*count, domain));
-    }
-
-    /// The count of the emptiest domain, or 0 while there are fewer domains than `minDomains`.
-    fn global_minimum(&self) -> i64 {
-        let has_enough_domains = self.constraint.min_domains.is_none_or(|least| self.counts.len() >= least);
-        self.by_count.first().filter(|_| has_enough_domains).map_or(0, |(count, _)| *count)
+    /// Adds or removes one pod.
+    fn add(&mut self, node: NodeId, delta: i64) {
+        let Some(old) = self.counts.get(node).filter(|_| self.nodes.has(node as usize)) else { return };
+        let (old, new) = (old as usize, (old + delta) as usize);
+        self.counts.add(node, delta);
+        self.histogram.resize(self.histogram.len().max(new + 1), 0);
+        self.histogram[old] -= 1;
+        self.histogram[new] += 1;
+        if new < self.minimum || self.histogram[self.minimum] == 0 {
+            self.minimum = new;
+        }
     }
 }
 
 /// The Filter state: the counts of all hard constraints of one pod.
 struct SpreadCounts<'a> {
-    pod: &'a PodInfo,
-    all: Vec<DomainCounts<'a>>,
-}
-
-impl<'a> SpreadCounts<'a> {
-    /// Adds pods to the node's domains, if it has the topology keys of all constraints.
-    fn add(&mut self, node: &'a NodeInfo, pods: impl Fn(&SpreadConstraint) -> i64) {
-        if self.all.iter().any(|skew| domain(&skew.constraint, node).is_none()) {
-            return;
-        }
-        for skew in self.all.iter_mut().filter(|skew| includes_node(&skew.constraint, self.pod, node)) {
-            if let Some(domain) = domain(&skew.constraint, node) {
-                skew.add(domain, pods(&skew.constraint));
-            }
-        }
-    }
+    cache: &'a Cache,
+    all: Vec<DomainCounts>,
 }
 
 impl<'a> Filter<'a> for SpreadCounts<'a> {
     fn count_pod(&mut self, other: &PodInfo, node: &'a NodeInfo, delta: i64) {
-        let pod = self.pod;
-        self.add(node, |constraint| if selects(constraint, pod, other) { delta } else { 0 });
+        self.all.iter_mut().filter(|skew| self.cache.selects(&skew.constraint.selector, other)).for_each(|skew| skew.add(node.id, delta));
     }
 
     fn filter(&self, node: &NodeInfo) -> Result<(), Rejection> {
         for skew in &self.all {
-            let Some(domain) = domain(&skew.constraint, node) else {
+            let Some(pods) = skew.counts.get(node.id) else {
                 return Err(Rejection::unresolvable("node(s) didn't match pod topology spread constraints (missing required label)"));
             };
-            if skew.counts.get(domain).unwrap_or(&0) + skew.incoming - skew.global_minimum() > skew.constraint.max_skew {
+            let global_minimum = if skew.has_enough_domains { skew.minimum as i64 } else { 0 };
+            if pods + skew.incoming - global_minimum > skew.constraint.max_skew {
                 return Err(Rejection::unschedulable("node(s) didn't match pod topology spread constraints"));
             }
         }
         Ok(())
     }
-}
-
-/// The number of matching pods in each domain that has one of the `scored` nodes.
-fn count_by_domain<'a>(constraint: &SpreadConstraint, pod: &PodInfo, cache: &'a Cache, scored: &[&'a NodeInfo]) -> HashMap<&'a str, i64> {
-    let mut counts: HashMap<&str, i64> = scored.iter().filter_map(|node| Some((domain(constraint, node)?, 0))).collect();
-    let mut count = |node: &NodeInfo| {
-        if let Some(count) = domain(constraint, node).and_then(|domain| counts.get_mut(domain))
-            && includes_node(constraint, pod, node)
-        {
-            *count += matching_pods(constraint, pod, node);
-        }
-    };
-    // Each hostname is one node, so the other nodes need not be visited.
-    if constraint.topology_key == HOSTNAME {
-        scored.iter().for_each(|node| count(node));
-    } else {
-        cache.nodes().for_each(count);
-    }
-    counts
 }
 
 /// Gives [`MAX_SCORE`] to the nodes with the fewest matching pods, and 0 to ignored nodes.

@@ -52,6 +52,10 @@ impl Shape {
 
 /// `part` as a percentage of `whole`, rounded down, from 0 to 100.
 pub(super) fn percentage(part: i64, whole: i64) -> i64 {
+    // This runs for each node, and a division of 128 bits is slow.
+    if let Some(percent) = part.checked_mul(100).and_then(|scaled| scaled.checked_div(whole)) {
+        return percent.clamp(0, 100);
+    }
     (i128::from(part) * 100).checked_div(whole.into()).map_or(100, |percent| percent.clamp(0, 100) as i64)
 }
 

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use tricorn_client::Key;
 
-use crate::cache::{Cache, PodInfo};
+use crate::cache::{Cache, PodInfo, Templates};
 use crate::framework::{TieBreak, select_node};
 use crate::testing::{default_profile, delta};
 
@@ -22,7 +22,7 @@ fn cluster(nodes: Value, pods: Value) -> Cache {
         let node = pod["spec"]["nodeName"].as_str().unwrap().to_owned();
         cluster.set_pod(Arc::new(info(pod.clone())), &node);
     }
-    cluster.namespaces.insert("default".into(), [("team".to_owned(), "a".to_owned())].into());
+    cluster.set_namespace("default", Some(&[("team".to_owned(), "a".to_owned())].into()));
     cluster
 }
 
@@ -31,7 +31,7 @@ fn info(mut pod: Value) -> PodInfo {
     if pod["spec"]["containers"].is_null() {
         pod["spec"]["containers"] = json!([{"name": "a"}]);
     }
-    PodInfo::new(Arc::new(serde_json::from_value(pod).unwrap()))
+    PodInfo::new(Arc::new(serde_json::from_value(pod).unwrap()), &mut Templates::default())
 }
 
 fn node(name: &str) -> Value {

@@ -1,5 +1,6 @@
 //! Schedules a pod only where all of its claims can be used, and binds the claims that wait for their first consumer.
 
+mod by_node_label;
 mod capacity;
 mod reservation;
 #[cfg(test)]
@@ -15,6 +16,7 @@ use kube::ResourceExt;
 use serde::Deserialize;
 use tricorn_client::{Key, volumes};
 
+use self::by_node_label::ByNodeLabel;
 use self::capacity::Capacity;
 use self::reservation::{ClaimBinding, VolumeReservation};
 use super::shape::Shape;
@@ -198,8 +200,9 @@ impl Filter<'_> for PodClaims<'_> {
             (unbound.unwrap_or_default(), unbound.is_some()),
             (VOLUME_MISSING, self.bound.iter().any(Option::is_none)),
         ];
-        let reasons: Vec<_> = checks.into_iter().filter(|(_, failed)| *failed).map(|(reason, _)| reason.into()).collect();
-        reasons.is_empty().ok_or(Rejection { reasons, resolvable: false })
+        let mut result = Ok(());
+        checks.into_iter().filter(|(_, failed)| *failed).for_each(|(reason, _)| Rejection::unresolvable(reason).add_to(&mut result));
+        result
     }
 }
 
@@ -217,7 +220,7 @@ enum VolumeOptions<'a> {
     /// This volume is reserved or assumed for the claim. It is `None` if it has been deleted since.
     Reserved(Option<&'a Arc<PersistentVolume>>),
     /// One of these free volumes, or else a new one.
-    Open(Vec<&'a Arc<PersistentVolume>>),
+    Open(ByNodeLabel<&'a Arc<PersistentVolume>>),
 }
 
 impl<'a> UnboundClaim<'a> {
@@ -228,17 +231,19 @@ impl<'a> UnboundClaim<'a> {
             (None, Some(Assumption::Volume(name))) => VolumeOptions::Reserved(storage.volume(name)),
             (None, None) => match storage.volumes_naming(&Key::of(claim.as_ref())).find(matches) {
                 Some(volume) => VolumeOptions::Reserved(Some(volume)),
-                None => VolumeOptions::Open(storage.free_volumes().filter(matches).collect()),
+                None => {
+                    VolumeOptions::Open(ByNodeLabel::new(storage.free_volumes().filter(matches).collect(), |volume| node_labels(volume)))
+                }
             },
         };
         Self { claim, class, options, capacity: Capacity::new(claim, class, storage) }
     }
 
     fn find_volume(&self, node: &NodeInfo, is_taken: impl Fn(&Arc<PersistentVolume>) -> bool) -> Option<&'a Arc<PersistentVolume>> {
-        let candidates = match &self.options {
-            VolumeOptions::SelectedNode(_) => &[],
-            VolumeOptions::Reserved(volume) => volume.as_slice(),
-            VolumeOptions::Open(free) => free.as_slice(),
+        let candidates: Vec<&'a Arc<PersistentVolume>> = match &self.options {
+            VolumeOptions::SelectedNode(_) => return None,
+            VolumeOptions::Reserved(volume) => vec![(*volume)?],
+            VolumeOptions::Open(free) => free.near(node).copied().collect(),
         };
         let usable = candidates.iter().filter(|volume| volumes::is_accessible_from(volume, &node.node) && !is_taken(volume));
         let best = volumes::find_matching_volume(self.claim, usable.map(|volume| volume.as_ref()), None)?;
@@ -256,6 +261,16 @@ impl<'a> UnboundClaim<'a> {
             && self.class.provisioner != volumes::NO_PROVISIONER
             && (topologies.is_empty() || topologies.iter().any(|term| matches_topology(term, node)))
     }
+}
+
+/// The labels of which a node needs one to reach the volume, if each term of its node affinity lists some.
+fn node_labels(volume: &PersistentVolume) -> Option<Vec<(&str, &str)>> {
+    let mut labels = Vec::new();
+    for term in &volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?.node_selector_terms {
+        let listed = term.match_expressions.iter().flatten().find(|expression| expression.operator == "In")?;
+        labels.extend(listed.values.iter().flatten().map(|value| (listed.key.as_str(), value.as_str())));
+    }
+    Some(labels)
 }
 
 /// An empty term matches no node.

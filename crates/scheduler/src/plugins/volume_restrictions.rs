@@ -3,8 +3,8 @@
 use k8s_openapi::api::core::v1::Volume;
 use tricorn_client::Key;
 
-use crate::cache::{Cache, NodeInfo, PodInfo};
-use crate::framework::{ClusterEvent, Filter, Plugin, PreFilterResult, Rejection};
+use crate::cache::{Cache, NodeInfo, PodInfo, Template};
+use crate::framework::{Filter, Plugin, PodChange, PreFilterResult, Rejection};
 
 const DISK_CONFLICT: &str = "node(s) had no available disk";
 const CLAIM_IN_USE: &str =
@@ -17,8 +17,8 @@ impl Plugin for VolumeRestrictions {
         "VolumeRestrictions"
     }
 
-    fn requeues_on(&self, event: &ClusterEvent) -> bool {
-        *event == ClusterEvent::PodRemoved
+    fn requeues_on_pod(&self, change: &PodChange, rejected: &Template) -> bool {
+        change.removed().is_some_and(|gone| gone.has_claims || gone.volumes().iter().any(is_disk)) || change.may_allow_preemption(rejected)
     }
 
     fn pre_filter<'a>(&self, pod: &'a PodInfo, cache: &'a Cache) -> PreFilterResult<'a> {

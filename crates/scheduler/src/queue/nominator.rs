@@ -11,14 +11,19 @@ use crate::cache::PodInfo;
 pub(crate) struct Nominator(HashMap<Key, (String, Arc<PodInfo>)>);
 
 impl Nominator {
-    /// Returns whether this ends a nomination on another node.
-    pub(crate) fn nominate(&mut self, pod: &Arc<PodInfo>, node: &str) -> bool {
-        self.0.insert(pod.key.clone(), (node.to_owned(), pod.clone())).is_some_and(|(old, _)| old != node)
+    /// Returns the other node on which this ends a nomination.
+    pub(crate) fn nominate(&mut self, pod: &Arc<PodInfo>, node: &str) -> Option<String> {
+        self.0.insert(pod.key.clone(), (node.to_owned(), pod.clone())).map(|(old, _)| old).filter(|old| old != node)
     }
 
-    /// Returns whether the pod had a nomination. That of another pod with the same name stays.
-    pub(crate) fn remove(&mut self, pod: &PodInfo) -> bool {
-        self.0.get(&pod.key).is_some_and(|(_, nominated)| nominated.is_same_pod(pod)) && self.0.remove(&pod.key).is_some()
+    /// Returns the node that the pod was nominated for. The nomination of another pod with the same name stays.
+    pub(crate) fn remove(&mut self, pod: &PodInfo) -> Option<String> {
+        self.0.get(&pod.key).filter(|(_, nominated)| nominated.is_same_pod(pod))?;
+        self.0.remove(&pod.key).map(|(node, _)| node)
+    }
+
+    pub(crate) fn on_node(&self, node: &str) -> impl Iterator<Item = &Key> {
+        self.0.iter().filter(move |(_, (nominated, _))| nominated == node).map(|(key, _)| key)
     }
 
     /// Ends the nominations of pods of lower priority on a node, and returns those pods.

@@ -49,7 +49,7 @@ fn only_events_of_the_rejecting_plugin_requeue_a_pod() {
     queue.done(&pod, QueueingHint::Skip, now);
     queue.on_event(&ClusterEvent::NodeLabels, now);
     assert_eq!(state(&queue), Some(State::Unschedulable { since: now }));
-    queue.on_event(&ClusterEvent::PodRemoved, now);
+    queue.on_event(&ClusterEvent::NodeAllocatable, now);
     assert!(queue.pop(true, now).is_none());
     assert!(queue.pop(true, now + INITIAL_BACKOFF).is_some());
     queue.done(&pod, QueueingHint::Skip, now);
@@ -60,7 +60,7 @@ fn only_events_of_the_rejecting_plugin_requeue_a_pod() {
 #[test]
 fn an_event_during_an_attempt_is_not_missed() {
     let (mut queue, pod, now) = rejected_by("NodeResourcesFit");
-    queue.on_event(&ClusterEvent::PodRemoved, now);
+    queue.on_event(&ClusterEvent::NodeAllocatable, now);
     assert!(queue.pop(true, now + MAX_BACKOFF).is_none(), "its report is still being written");
     queue.done(&pod, QueueingHint::Skip, now);
     assert_eq!(state(&queue), Some(State::Backoff { until: now + INITIAL_BACKOFF }));
@@ -114,7 +114,7 @@ fn a_deleted_pod_leaves_nothing_behind() {
     queue.remove(&pod.key);
     queue.done(&pod, QueueingHint::AfterBackoff, now);
     assert_eq!((state(&queue), queue.next_timer()), (None, None));
-    assert!(queue.rejected.values().all(HashSet::is_empty));
+    assert!(queue.rejected.is_empty());
 }
 
 #[test]

@@ -10,7 +10,7 @@ use super::{Action, PreBinding, Reservations, Scheduler};
 use crate::cache::{Cache, PodInfo};
 use crate::extender::{Answer, Question};
 use crate::framework::{
-    ClusterEvent, EXTENDER_NOT_ASKED, FitError, PostFilterResult, Preemption, Profile, QueueingHint, Stage, TieBreak, feasible_nodes,
+    EXTENDER_NOT_ASKED, FitError, PodChange, PostFilterResult, Preemption, Profile, QueueingHint, Stage, TieBreak, feasible_nodes,
     select_node,
 };
 
@@ -107,7 +107,9 @@ impl Scheduler {
         let message = error.to_string();
         match preemption {
             Some(preemption) => self.preempt(pod, message, preemption, now),
-            None => Action::ReportUnschedulable { message, nominated_node },
+            None => {
+                Action::ReportUnschedulable { occurrences: self.queue.events_to_write(&pod.key, &message, now), message, nominated_node }
+            }
         }
     }
 
@@ -121,8 +123,10 @@ impl Scheduler {
             !is_waiting
         });
         let displaced = self.nominator.remove_below(pod.priority, &preemption.node);
-        if !displaced.is_empty() {
-            self.queue.on_event(&ClusterEvent::PodRemoved, now);
+        for other in &displaced {
+            let change = PodChange { old: Some(other), new: None, node: self.cache.node(&preemption.node), cache: &self.cache };
+            self.queue.on_pod_change(&change, now);
+            self.queue.requeue(&other.key, QueueingHint::AfterBackoff, now);
         }
         Action::Preempt { message, preemption, displaced }
     }

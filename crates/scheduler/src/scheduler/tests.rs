@@ -1,7 +1,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::testing::{Driver, info, on, pod, with};
+use crate::testing::{Driver, delta, info, on, pod, with};
 
 fn victim() -> Value {
     on("w1", pod("victim", 0, "4"))
@@ -133,4 +133,46 @@ fn a_failed_binding_frees_the_node_unless_the_watch_showed_it_bound() {
 #[test]
 fn pods_of_other_schedulers_are_left_alone() {
     Driver::new([with(pod("a", 0, "1"), "/spec/schedulerName", json!("other"))]).expect(&[]);
+}
+
+#[test]
+fn a_pod_that_ends_can_make_preemption_work_for_one_that_another_plugin_rejected() {
+    let with_port = |mut pod: Value| {
+        pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 80}]);
+        pod
+    };
+    let large = on("w1", pod("large", 99, "4"));
+    let holders = [on("w1", with_port(pod("low", 0, "0"))), on("w2", with_port(pod("high", 99, "0")))];
+    let mut driver = Driver::new(holders.into_iter().chain([large.clone(), with_port(pod("p", 10, "1"))]));
+    driver.expect(&["2 node(s) didn't have free ports"]);
+    driver.delete(large);
+    driver.wait(1);
+    driver.expect(&["p: preempt low on w1"]);
+}
+
+#[test]
+fn only_a_selected_pod_requeues_those_with_anti_affinity_or_spreading() {
+    let web = |pod: Value| with(pod, "/metadata/labels/app", json!("web"));
+    let rule = json!([{"topologyKey": "host", "labelSelector": {"matchLabels": {"app": "web"}},
+        "maxSkew": 1, "minDomains": 3, "whenUnsatisfiable": "DoNotSchedule"}]);
+    for path in ["/spec/affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution", "/spec/topologySpreadConstraints"] {
+        let (selected, other) = (on("w1", web(pod("a", 0, "0"))), on("w1", pod("other", 0, "0")));
+        let waiting = with(web(pod("p", 0, "0")), path, rule.clone());
+        let mut driver = Driver::new([selected.clone(), other.clone(), on("w2", web(pod("b", 0, "0"))), waiting]);
+        driver.expect(&["p: 0/2 nodes are available"]);
+        driver.wait(10);
+        driver.delete(other);
+        driver.expect(&[]);
+        driver.delete(selected);
+        driver.expect(&["p: bind w1"]);
+    }
+}
+
+#[test]
+fn a_new_leader_starts_with_the_pods_that_were_not_rejected_before() {
+    let rejected = with(pod("a", 0, "9"), "/status/conditions", json!([{"type": "PodScheduled", "status": "False"}]));
+    let mut driver = Driver::new([]);
+    let updates = [rejected, pod("b", 0, "1")].map(|pod| Update::Pod(delta(pod)));
+    driver.scheduler.load(updates.into(), driver.now);
+    driver.expect(&["b: bind w1", "a: 0/2 nodes are available"]);
 }

@@ -12,7 +12,7 @@ use kube::ResourceExt;
 use tricorn_client::Key;
 
 use super::Scheduler;
-use crate::cache::{Delta, PodInfo, claim_of};
+use crate::cache::{Delta, PodInfo, claim_of, not_scheduled_condition};
 use crate::framework::ClusterEvent;
 
 /// A change to an object of a kind that the scheduler watches.
@@ -39,6 +39,25 @@ pub(crate) enum Update {
 }
 
 impl Scheduler {
+    /// Applies the objects that exist at the start. Pods that an earlier leader has rejected queue behind the others of their priority.
+    pub(crate) fn load(&mut self, updates: Vec<Update>, now: Instant) {
+        let mut rejected: Vec<Key> = Vec::new();
+        for update in updates {
+            if let Update::Pod(delta) = &update
+                && not_scheduled_condition(&delta.object).is_some()
+            {
+                rejected.push(Key::of(delta.object.as_ref()));
+            }
+            self.apply(update, now);
+        }
+        for key in rejected {
+            if let Some(pod) = self.queue.get(&key).cloned() {
+                self.queue.remove(&key);
+                self.queue.upsert(pod);
+            }
+        }
+    }
+
     pub(crate) fn apply(&mut self, update: Update, now: Instant) {
         match update {
             Update::Node(delta) => self.update_node(delta, now),
@@ -97,7 +116,7 @@ impl Scheduler {
                 }
             }
             Update::Budget(delta) => drop(self.cache.budgets.apply(&delta)),
-            Update::Service(delta) => drop(self.cache.services.apply(&delta)),
+            Update::Service(delta) => self.cache.services.apply(&delta),
             Update::ReplicaSet(delta) => drop(self.cache.replica_sets.apply(&delta)),
             Update::ReplicationController(delta) => drop(self.cache.replication_controllers.apply(&delta)),
             Update::StatefulSet(delta) => drop(self.cache.stateful_sets.apply(&delta)),
@@ -130,35 +149,29 @@ impl Scheduler {
         let events = match self.cache.node(&name) {
             _ if deleted => vec![ClusterEvent::NodeRemoved],
             None => vec![ClusterEvent::NodeAdded],
-            Some(old) => {
-                let events = node_events(&old.node, &node);
-                // Most updates are heartbeats.
-                if events.is_empty() && old.node.status.as_ref().map(|old| &old.images) == node.status.as_ref().map(|new| &new.images) {
-                    return;
-                }
-                events
-            }
+            Some(old) => node_events(&old.node, &node),
         };
         if deleted {
             self.cache.remove_node(&name);
         } else {
             self.cache.set_node(node);
         }
-        self.next_pre_bind_check = Some(now);
-        events.iter().for_each(|event| self.queue.on_event(event, now));
+        // Most updates are heartbeats, which cause no event.
+        for event in &events {
+            self.next_pre_bind_check = Some(now);
+            self.queue.on_event(event, now);
+        }
     }
 
     fn update_namespace(&mut self, delta: &Delta<Namespace>, now: Instant) {
-        let (name, labels) = (delta.object.name_any(), delta.object.labels());
-        if delta.deleted {
-            self.cache.namespaces.remove(&name);
-        } else if self.cache.namespaces.insert(name, labels.clone()).as_ref() != Some(labels) {
+        let labels = (!delta.deleted).then(|| delta.object.labels());
+        if self.cache.set_namespace(&delta.object.name_any(), labels) && !delta.deleted {
             self.queue.on_event(&ClusterEvent::NamespaceLabels, now);
         }
     }
 
     fn update_pod(&mut self, Delta { object, deleted }: Delta<Pod>, now: Instant) {
-        let pod = Arc::new(PodInfo::new(object));
+        let pod = Arc::new(PodInfo::new(object, &mut self.templates));
         let has_ended =
             deleted || matches!(pod.pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"));
         if !has_ended && pod.node_name().is_none() && !pod.is_terminating() && self.config.profile(&pod).is_some() {
@@ -172,17 +185,19 @@ impl Scheduler {
         self.queue.remove(&pod.key);
         self.remove_nomination(&pod, now);
         self.cancel_pre_bind(&pod.key, now);
-        let event = match pod.node_name().filter(|_| !has_ended) {
-            None => self.cache.remove_pod(&pod.key).map(|_| ClusterEvent::PodRemoved),
-            // Every version is stored, since preemption reads the start time and the deletion timestamp.
-            Some(node) => match self.cache.set_pod(pod.clone(), node) {
-                Some(old) if old.node_name() == Some(node) && old.labels() == pod.labels() => {
-                    (old.requests != pod.requests).then_some(ClusterEvent::PodResized)
-                }
-                _ => Some(ClusterEvent::PodAssigned),
-            },
-        };
-        event.iter().for_each(|event| self.queue.on_event(event, now));
+        let Some(node) = pod.node_name().filter(|_| !has_ended) else { return self.remove_pod(&pod.key, now) };
+        let elsewhere = self.cache.node_of(&pod.key).is_some_and(|assumed| assumed != node);
+        if elsewhere {
+            self.remove_pod(&pod.key, now);
+        }
+        // Every version is stored, since preemption reads the start time and the deletion timestamp.
+        let old = self.cache.set_pod(pod.clone(), node);
+        // Other pods learn of an assumed pod only once it is bound.
+        let was_bound = old.as_ref().is_some_and(|old| old.node_name().is_some());
+        let changed = old.as_deref().filter(|old| !old.counts_like(&pod));
+        if !was_bound || changed.is_some() {
+            self.pod_changed(changed, Some(&pod), node, now);
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use tricorn_client::{Deletion, Key, Objects, RequestError};
 
 use super::extended_resources::leftover_claim;
 use super::pod_claims::is_available_on;
-use crate::cache::{Cache, PodInfo, allocation_of};
+use crate::cache::{Cache, PodInfo, Templates, allocation_of};
 use crate::framework::Release;
 
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl ClaimRelease {
     async fn write(&self, pod: &PodInfo, api: &Objects) -> Result<(), RequestError> {
         // A binding that seemed to fail may have succeeded, and then the pod needs its claims.
         let latest = api.get::<Pod>(pod.key.namespace(), &pod.key.name).await?;
-        let Some(latest) = latest.map(|latest| PodInfo::new(Arc::new(latest))) else { return Ok(()) };
+        let Some(latest) = latest.map(|latest| PodInfo::new(Arc::new(latest), &mut Templates::default())) else { return Ok(()) };
         if !latest.is_same_pod(pod) || latest.node_name().is_some() {
             return Ok(());
         }

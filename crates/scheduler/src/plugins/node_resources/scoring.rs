@@ -1,5 +1,7 @@
 //! Scores a node by how much of its resources would be in use.
 
+use std::cell::RefCell;
+
 use serde::Deserialize;
 
 use crate::cache::{NodeInfo, PodInfo, Resources};
@@ -22,6 +24,51 @@ struct Weight {
     weight: i64,
 }
 
+/// A resource whose name has been looked at once, and not for each node.
+#[derive(Clone, Copy)]
+enum Resource<'a> {
+    Cpu,
+    Memory,
+    Ephemeral,
+    Other(&'a str),
+}
+
+impl<'a> Resource<'a> {
+    fn named(name: &'a str) -> Self {
+        match name {
+            "cpu" => Self::Cpu,
+            "memory" => Self::Memory,
+            "ephemeral-storage" => Self::Ephemeral,
+            other => Self::Other(other),
+        }
+    }
+
+    fn amount(self, resources: &Resources) -> Option<i64> {
+        match self {
+            Self::Cpu => Some(resources.milli_cpu),
+            Self::Memory => Some(resources.memory),
+            Self::Ephemeral => Some(resources.ephemeral),
+            Self::Other(name) => resources.others.get(name).copied().filter(|amount| *amount > 0),
+        }
+    }
+}
+
+/// One resource of a pod.
+struct Request<'a> {
+    resource: Resource<'a>,
+    weight: i64,
+    amount: i64,
+}
+
+impl Request<'_> {
+    /// Returns `None` if the node lacks the resource.
+    fn usage(&self, used: &Resources, capacity: &Resources) -> Option<Usage> {
+        let (capacity, without_pod) =
+            (self.resource.amount(capacity).filter(|amount| *amount > 0)?, self.resource.amount(used).unwrap_or(0));
+        Some(Usage { weight: self.weight, capacity, without_pod, with_pod: without_pod.saturating_add(self.amount) })
+    }
+}
+
 /// One resource of a node.
 struct Usage {
     weight: i64,
@@ -41,34 +88,32 @@ impl Weights {
         })
     }
 
-    /// Leaves out what the node lacks, and extended resources that the pod does not request.
-    fn usage<'a>(&'a self, added: &'a Resources, used: &'a Resources, capacity: &'a Resources) -> impl Iterator<Item = Usage> + 'a {
+    /// Leaves out extended resources that the pod does not request.
+    fn requests(&self, added: &Resources) -> Vec<Request<'_>> {
         let defaults: &[(&str, i64)] = if self.0.is_empty() { &[("cpu", 1), ("memory", 1)] } else { &[] };
         let listed = self.0.iter().map(|resource| (resource.name.as_str(), resource.weight.max(1)));
-        listed.chain(defaults.iter().copied()).filter_map(move |(name, weight)| {
-            let amount = |resources: &Resources| match name {
-                "cpu" => Some(resources.milli_cpu),
-                "memory" => Some(resources.memory),
-                "ephemeral-storage" => Some(resources.ephemeral),
-                _ => resources.others.get(name).copied().filter(|amount| *amount > 0),
-            };
-            let (capacity, without_pod) = (amount(capacity).filter(|amount| *amount > 0)?, amount(used).unwrap_or(0));
-            Some(Usage { weight, capacity, without_pod, with_pod: without_pod.saturating_add(amount(added)?) })
-        })
+        let all = listed.chain(defaults.iter().copied()).map(|(name, weight)| (Resource::named(name), weight));
+        all.filter_map(|(resource, weight)| Some(Request { resource, weight, amount: resource.amount(added)? })).collect()
     }
 
-    /// 75 if the pod leaves the balance as it is, and up to 25 more or less if it improves or worsens it.
-    pub(super) fn balance_score(&self, pod: &PodInfo, node: &NodeInfo) -> i64 {
-        // 100 minus the standard deviation of the shares, in percent.
-        let balance = |used: fn(&Usage) -> i64| {
-            let usage = || self.usage(&pod.requests, &node.requested, &node.allocatable);
-            let shares = || usage().map(|usage| (used(&usage) as f64 / usage.capacity as f64).min(1.0));
-            let count = shares().count().max(1) as f64;
-            let mean = shares().sum::<f64>() / count;
-            let deviation = (shares().map(|share| (share - mean).powi(2)).sum::<f64>() / count).sqrt();
-            ((1.0 - deviation) * MAX_SCORE as f64) as i64
-        };
-        MAX_SCORE / 2 + (MAX_SCORE / 2 + balance(|usage| usage.with_pod) - balance(|usage| usage.without_pod)) / 2
+    /// Scores 75 if the pod leaves the balance as it is, and up to 25 more or less if it improves or worsens it.
+    pub(super) fn balance_scorer(&self, pod: &PodInfo) -> impl Fn(&NodeInfo) -> i64 + use<'_> {
+        let (requests, buffer) = (self.requests(&pod.requests), RefCell::new(Vec::<[f64; 2]>::new()));
+        move |node| {
+            let mut shares = buffer.borrow_mut();
+            shares.clear();
+            for usage in requests.iter().filter_map(|request| request.usage(&node.requested, &node.allocatable)) {
+                shares.push([usage.with_pod, usage.without_pod].map(|used| (used as f64 / usage.capacity as f64).min(1.0)));
+            }
+            // 100 minus the standard deviation of the shares, in percent.
+            let [with_pod, without_pod] = [0, 1].map(|at| {
+                let count = shares.len().max(1) as f64;
+                let mean = shares.iter().map(|share| share[at]).sum::<f64>() / count;
+                let deviation = (shares.iter().map(|share| (share[at] - mean).powi(2)).sum::<f64>() / count).sqrt();
+                ((1.0 - deviation) * MAX_SCORE as f64) as i64
+            });
+            MAX_SCORE / 2 + (MAX_SCORE / 2 + with_pod - without_pod) / 2
+        }
     }
 }
 
@@ -103,10 +148,15 @@ impl ScoringStrategy {
         ratio.iter().try_for_each(|ratio| ratio.shape.check("requestedToCapacityRatio.shape"))
     }
 
+    pub(super) fn scorer(&self, pod: &PodInfo) -> impl Fn(&NodeInfo) -> i64 + use<'_> {
+        let requests = self.resources.requests(&pod.non_zero_requests);
+        move |node| self.score(&requests, node)
+    }
+
     /// The weighted average of the scores of the resources.
-    pub(super) fn score(&self, pod: &PodInfo, node: &NodeInfo) -> i64 {
+    fn score(&self, requests: &[Request], node: &NodeInfo) -> i64 {
         let (mut sum, mut weights) = (0, 0);
-        for usage in self.resources.usage(&pod.non_zero_requests, &node.non_zero_requested, &node.allocatable) {
+        for usage in requests.iter().filter_map(|request| request.usage(&node.non_zero_requested, &node.allocatable)) {
             let score = match &self.requested_to_capacity_ratio {
                 Some(ratio) => match ratio.shape.score(usage.with_pod, usage.capacity) {
                     // As upstream, this strategy leaves out a resource that scores nothing.

@@ -5,7 +5,6 @@ use kube::ResourceExt;
 use kube::core::{Expression, Selector};
 use serde::Deserialize;
 use tricorn_client::Key;
-use tricorn_client::scheduling::matching_service_selector;
 
 use super::HOSTNAME;
 use crate::cache::{Cache, PodInfo, SpreadConstraint, parse_selector};
@@ -67,16 +66,17 @@ impl Defaults {
         });
         let listed = self.default_constraints.iter().filter(|constraint| (constraint.when_unsatisfiable == "DoNotSchedule") == hard);
         let all: Vec<TopologySpreadConstraint> = built_in.chain(listed.cloned()).collect();
-        // Finding the selector visits every Service of the namespace.
         let Some(selector) = (!all.is_empty()).then(|| group_selector(pod, cache)).flatten() else { return Vec::new() };
-        all.iter().map(|constraint| SpreadConstraint::new(constraint, Some(selector.clone()))).collect()
+        all.iter().map(|constraint| SpreadConstraint::new(constraint, &pod.key.namespace, Some(selector.clone()))).collect()
     }
 }
 
 fn group_selector(pod: &PodInfo, cache: &Cache) -> Option<Selector> {
-    let services = cache.services.in_namespace(&pod.key.namespace).filter_map(|service| matching_service_selector(service, &pod.pod));
-    let selectors = services.map(|labels| labels.clone().into_iter().collect::<Selector>()).chain(controller_selector(pod, cache));
-    let expressions: Vec<Expression> = selectors.flatten().collect();
+    let mut expressions: Vec<Expression> = cache.services.selecting(pod);
+    expressions.extend(controller_selector(pod, cache).into_iter().flatten());
+    // Equal selectors share their counts.
+    expressions.sort();
+    expressions.dedup();
     (!expressions.is_empty()).then(|| expressions.into_iter().collect())
 }
 

@@ -2,18 +2,19 @@
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::{CSIStorageCapacity, StorageClass};
-use kube::core::{Selector, SelectorExt};
+use kube::core::{Expression, Selector, SelectorExt};
 use tricorn_client::pod_resources::scaled;
 use tricorn_client::{Key, volumes};
 
-use crate::cache::{NodeInfo, Storage};
+use super::by_node_label::ByNodeLabel;
+use crate::cache::{NodeInfo, Storage, required_label};
 
 /// The nodes that have enough storage for one claim.
 pub(super) enum Capacity {
     /// The driver does not report its capacity.
     Unlimited,
     /// The nodes that match one of these topologies. Each comes with its free bytes.
-    Within(Vec<(Selector, i64)>),
+    Within(ByNodeLabel<(Vec<Expression>, i64)>),
 }
 
 impl Capacity {
@@ -29,9 +30,10 @@ impl Capacity {
         // Storage without a topology is accessible from no node.
         let read = |reported: &CSIStorageCapacity| {
             let free = reported.capacity.as_ref().or(reported.maximum_volume_size.as_ref())?;
-            Some((Selector::try_from(reported.node_topology.clone()?).ok()?, scaled(free, 1)))
+            Some((Selector::try_from(reported.node_topology.clone()?).ok()?.into_iter().collect::<Vec<_>>(), scaled(free, 1)))
         };
-        Self::Within(storage.capacities.all().filter(|reported| suffices(reported)).filter_map(|reported| read(reported)).collect())
+        let all = storage.capacities.all().filter(|reported| suffices(reported)).filter_map(|reported| read(reported)).collect();
+        Self::Within(ByNodeLabel::new(all, |(topology, _)| Some(vec![topology.iter().find_map(required_label)?])))
     }
 
     pub(super) fn suffices_on(&self, node: &NodeInfo) -> bool {
@@ -41,6 +43,9 @@ impl Capacity {
     /// The free bytes of the storage that the claim would be provisioned from.
     pub(super) fn reported_on(&self, node: &NodeInfo) -> Option<i64> {
         let Self::Within(topologies) = self else { return None };
-        topologies.iter().find(|(topology, _)| topology.matches(node.labels())).map(|(_, free)| *free)
+        topologies
+            .near(node)
+            .find(|(topology, _)| topology.iter().all(|expression| expression.matches(node.labels())))
+            .map(|(_, free)| *free)
     }
 }
