@@ -1,5 +1,7 @@
 //! The work queue: a key is queued at most once, held by at most one worker, and retried with back-off.
 
+mod holds;
+
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::fmt::{Debug, Display};
 use std::hash::Hash;
@@ -14,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 use tricorn_net::Backoff;
 
+use self::holds::Holds;
 use crate::metrics::QueueMetrics;
 use crate::{Clock, RequestError};
 
@@ -31,6 +34,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_BURST: u32 = 100;
 /// Longest delay that is scheduled. Delays come from users' objects, and must not overflow an `Instant`.
 const DELAY_MAX: Duration = Duration::from_hours(24 * 365);
+/// While other keys wait too, one of this many keys is taken from the backlog, so that it cannot starve.
+const BACKLOG_SHARE: u64 = 4;
 /// How often the gauges of work in progress are refreshed while there is any.
 const GAUGE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -54,6 +59,12 @@ struct State<K> {
     /// Keys waiting for a worker, and since when.
     ready: VecDeque<(K, Instant)>,
     queued: HashSet<K>,
+    /// Keys that give way to those in `ready`. An entry is void once its key has left `deferred`.
+    backlog: VecDeque<(K, Instant)>,
+    deferred: HashSet<K>,
+    /// How many keys workers have taken.
+    taken: u64,
+    holds: Holds<K>,
     /// Keys held by a worker, and since when.
     working: HashMap<K, Instant>,
     /// Keys that were added while a worker held them.
@@ -96,6 +107,10 @@ impl<K: Clone + Eq + Hash + Debug> Queue<K> {
         let state = State {
             ready: VecDeque::new(),
             queued: HashSet::new(),
+            backlog: VecDeque::new(),
+            deferred: HashSet::new(),
+            taken: 0,
+            holds: Holds::new(),
             working: HashMap::new(),
             dirty: HashSet::new(),
             timers: BTreeMap::new(),
@@ -108,11 +123,36 @@ impl<K: Clone + Eq + Hash + Debug> Queue<K> {
         Self { inner: Arc::new(Inner { name, clock, state: Mutex::new(state), wake: Notify::new() }) }
     }
 
-    /// Queues `key` now.
+    /// Queues `key` now, or at the end of its [hold](Queue::hold).
     pub fn add(&self, key: K) {
         if self.inner.state.lock().add(key) {
             self.inner.wake.notify_one();
         }
+    }
+
+    /// Queues `key` now, even if it is [held](Queue::hold).
+    pub fn add_urgent(&self, key: K) {
+        self.inner.state.lock().holds.remove(&key);
+        self.add(key);
+    }
+
+    /// Keeps `key` from being queued for `interval`. If it is added meanwhile, however often, it is queued once at the end.
+    pub fn hold(&self, key: K, interval: Duration) {
+        let end = self.inner.clock.instant() + interval.min(DELAY_MAX);
+        self.inner.state.lock().holds.insert(key, end);
+        self.inner.wake.notify_one();
+    }
+
+    /// How many keys are [held](Queue::hold).
+    pub fn held(&self) -> usize {
+        self.inner.state.lock().holds.len()
+    }
+
+    /// Makes the keys that wait now give way to those that are added later. Adding one of them again restores its priority.
+    pub fn defer_waiting(&self) {
+        let state = &mut *self.inner.state.lock();
+        state.deferred.extend(std::mem::take(&mut state.queued));
+        state.backlog.extend(std::mem::take(&mut state.ready));
     }
 
     /// Queues `key` after `delay`; the earliest of several delays wins.
@@ -137,7 +177,7 @@ impl<K: Clone + Eq + Hash + Debug> Queue<K> {
 
     /// How many keys wait for a worker, delayed ones not counted.
     pub fn len(&self) -> usize {
-        self.inner.state.lock().ready.len()
+        self.inner.state.lock().waiting()
     }
 
     /// Whether no key waits for a worker.
@@ -145,10 +185,13 @@ impl<K: Clone + Eq + Hash + Debug> Queue<K> {
         self.len() == 0
     }
 
-    /// Whether no key is waiting, due or being worked on.
+    /// Whether no key is waiting for a worker or for the end of its hold, due, or being worked on.
     pub fn is_idle(&self) -> bool {
         let state = self.inner.state.lock();
-        state.ready.is_empty() && state.working.is_empty() && state.next_timer().is_none_or(|at| at > self.inner.clock.instant())
+        state.waiting() == 0
+            && !state.holds.has_added()
+            && state.working.is_empty()
+            && state.next_timer().is_none_or(|at| at > self.inner.clock.instant())
     }
 
     /// The next key, which the caller holds until [`Queue::done`].
@@ -160,7 +203,7 @@ impl<K: Clone + Eq + Hash + Debug> Queue<K> {
                 if let Some(key) = state.take() {
                     return key;
                 }
-                state.next_timer()
+                state.next_timer().into_iter().chain(state.holds.next_end()).min()
             };
             match next_timer {
                 Some(at) => tokio::select! {
@@ -226,17 +269,20 @@ impl<K: Clone + Eq + Hash> State<K> {
             self.dirty.insert(key);
             return false;
         }
-        let is_new = self.queued.insert(key.clone());
-        if is_new {
-            self.ready.push_back((key, Instant::now()));
+        let Some(key) = self.holds.intercept(key).filter(|key| !self.queued.contains(key)) else { return false };
+        if !self.deferred.remove(&key) {
             self.metrics.adds.inc();
             self.metrics.depth.inc();
         }
-        is_new
+        self.queued.insert(key.clone());
+        self.ready.push_back((key, Instant::now()));
+        true
     }
 
     fn take(&mut self) -> Option<K> {
-        let (key, since) = self.ready.pop_front()?;
+        let is_backlogs_turn = self.ready.is_empty() || (self.taken + 1).is_multiple_of(BACKLOG_SHARE);
+        let (key, since) = is_backlogs_turn.then(|| self.pop_backlog()).flatten().or_else(|| self.ready.pop_front())?;
+        self.taken += 1;
         self.metrics.depth.dec();
         self.metrics.queue_duration.observe(since.elapsed().as_secs_f64());
         self.queued.remove(&key);
@@ -244,11 +290,23 @@ impl<K: Clone + Eq + Hash> State<K> {
         Some(key)
     }
 
+    fn pop_backlog(&mut self) -> Option<(K, Instant)> {
+        let found = std::iter::from_fn(|| self.backlog.pop_front()).find(|(key, _)| self.deferred.remove(key));
+        if self.deferred.is_empty() {
+            // Frees the memory, which was sized for all objects.
+            (self.backlog, self.deferred) = Default::default();
+        }
+        found
+    }
+
     fn next_timer(&self) -> Option<Instant> {
         self.timers.keys().next().map(|(at, _)| *at)
     }
 
     fn release_due(&mut self, now: Instant) {
+        while let Some(key) = self.holds.pop_due(now) {
+            self.add(key);
+        }
         while let Some(timer) = self.timers.first_entry().filter(|timer| timer.key().0 <= now) {
             let key = timer.remove();
             self.timer_of.remove(&key);
@@ -265,6 +323,10 @@ impl<K: Clone + Eq + Hash> State<K> {
 }
 
 impl<K> State<K> {
+    fn waiting(&self) -> usize {
+        self.ready.len() + self.deferred.len()
+    }
+
     fn refresh_gauges(&self) {
         let ages = || self.working.values().map(Instant::elapsed);
         self.metrics.unfinished_work.set(ages().sum::<Duration>().as_secs_f64());
@@ -275,7 +337,7 @@ impl<K> State<K> {
 impl<K> Drop for State<K> {
     /// A server that has lost leadership must not keep reporting a backlog.
     fn drop(&mut self) {
-        self.metrics.depth.dec_by(self.ready.len().try_into().unwrap_or(0));
+        self.metrics.depth.dec_by(self.waiting().try_into().unwrap_or(0));
         self.working.clear();
         self.refresh_gauges();
     }
@@ -377,6 +439,32 @@ mod tests {
         assert_eq!(queue.len(), 0, "a worker holds a");
         queue.done(&"a");
         assert_eq!(queue.next().await, "a");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn additions_to_a_held_key_share_one_turn_unless_they_are_urgent() {
+        let (queue, start, interval) = (Queue::new("test"), Instant::now(), Duration::from_millis(100));
+        ["burst", "urgent", "quiet"].into_iter().for_each(|key| queue.hold(key, interval));
+        ["burst", "burst", "urgent"].into_iter().for_each(|key| queue.add(key));
+        assert!(queue.is_empty() && !queue.is_idle());
+        queue.add_urgent("urgent");
+        for (key, elapsed) in [("urgent", Duration::ZERO), ("burst", interval)] {
+            assert_eq!((queue.next().await, start.elapsed()), (key, elapsed));
+            queue.done(&key);
+        }
+        assert!(queue.is_idle() && queue.held() == 0);
+    }
+
+    #[tokio::test]
+    async fn deferred_keys_give_way_but_do_not_starve() {
+        let queue = Queue::new("test");
+        (0..4).for_each(|key| queue.add(key));
+        queue.defer_waiting();
+        [2, 10, 11, 12].into_iter().for_each(|key| queue.add(key));
+        for key in [2, 10, 11, 0, 12, 1, 3] {
+            assert_eq!(queue.next().await, key);
+        }
+        assert!(queue.is_empty());
     }
 
     #[tokio::test]

@@ -16,6 +16,9 @@ mod policy;
 mod resource;
 mod storage;
 
+#[cfg(test)]
+mod request_counts;
+
 use futures::future::BoxFuture;
 
 pub use config::{Config, Reserved, pod_range_prefixes};

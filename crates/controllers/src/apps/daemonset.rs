@@ -7,15 +7,15 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
+use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Node, Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::ResourceExt;
 use kube::core::SelectorExt;
-use tricorn_client::{EventKind, Index, Informer, Key, Next, RequestError};
+use tricorn_client::{EventKind, Index, Key, Next, RequestError};
 
 use self::plan::{Plan, daemon_template, pin_to_node, plan, status, target_node};
-use super::history::History;
+use super::history::{History, RevisionCache};
 use crate::framework::owners::controller_reference;
 use crate::framework::pod_control::{PodControl, SyncState, Workload};
 use crate::framework::{Builder, Context, ControllerError, labels, pods, templates};
@@ -36,7 +36,7 @@ impl Workload for DaemonSet {
 struct Controller {
     control: Arc<PodControl<DaemonSet>>,
     nodes: Index<Node>,
-    revisions: Informer<ControllerRevision>,
+    revisions: RevisionCache,
 }
 
 /// Runs the controller until shutdown.
@@ -45,10 +45,10 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let this = Arc::new(Controller {
         control: PodControl::new(&context, &mut builder),
         nodes: builder.index(labels::by_label),
-        revisions: builder.owns("DaemonSet"),
+        revisions: RevisionCache::watch(&mut builder, "DaemonSet"),
     });
     let sets = this.control.owners.clone();
-    builder.on_change(this.nodes.informer(), move |change, queue| {
+    builder.on_later_change(this.nodes.informer(), move |change, queue| {
         if change.old().is_none_or(|old| affects_placement(old, change.latest())) {
             sets.all().iter().for_each(|set| queue.add(Key::of(set.as_ref())));
         }
@@ -91,9 +91,9 @@ impl Controller {
         let mut status = status(set, &template, &nodes, &owned, &latest.hash, now);
         status.collision_count = Some(latest.collisions).filter(|count| *count != 0);
         if set.status.as_ref() != Some(&status) {
-            control.objects.update_status(&DaemonSet { status: Some(status), ..set.clone() }).await?;
+            control.write_status(&sync, &DaemonSet { status: Some(status), ..set.clone() }).await?;
         }
-        executed.map(|()| control.next(&sync, pods::next_available(&owned, spec.min_ready_seconds.unwrap_or(0), now)))
+        executed.map(|()| control.end_sync(&sync, nodes.len(), pods::next_available(&owned, spec.min_ready_seconds.unwrap_or(0), now)))
     }
 
     /// The nodes that match the template's `nodeSelector` or have one of the pods, ordered by name.

@@ -3,19 +3,22 @@
 //! A revision is recognised by the template it holds, never by its name or bytes. So revisions that another release or
 //! another implementation wrote stay current, and their pods are not replaced.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, LazyLock};
 
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use kube::ResourceExt;
 use kube::core::{Selector, SelectorExt};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tricorn_client::{Deletion, Informer, Kind, Objects, RequestError};
+use tricorn_client::{Change, Deletion, Index, Key, Kind, Objects, RequestError};
 
-use crate::framework::owners::{claim_all, claim_candidates, controller_reference};
-use crate::framework::templates;
+use crate::framework::owners::{claim_all, claim_candidates, controller_reference, orphans_by_label};
+use crate::framework::pod_control::Workload;
+use crate::framework::{Builder, templates};
 
 /// Label of a pod: the hash (DaemonSet) or name (StatefulSet) of its revision. Label of a revision: its hash.
 pub(super) const REVISION_HASH_LABEL: &str = "controller-revision-hash";
@@ -34,26 +37,67 @@ pub(super) struct Latest {
     pub(super) collisions: i32,
 }
 
+/// The UID and generation of an owner, which identify its template, and whether a revision holds that template.
+type Comparison = ((Option<String>, Option<i64>), bool);
+
+/// The revisions of all owners of one kind.
+pub(super) struct RevisionCache {
+    orphans: Index<ControllerRevision>,
+    /// The last comparison of each revision, by its UID. A revision's data is immutable.
+    compared: Arc<Mutex<HashMap<Option<String>, Comparison>>>,
+}
+
+impl RevisionCache {
+    /// Makes `builder` queue the owner of each revision that changes.
+    pub(super) fn watch(builder: &mut Builder, owner_kind: &'static str) -> Self {
+        let revisions = builder.owns::<ControllerRevision>(owner_kind);
+        let this = Self { orphans: revisions.index(orphans_by_label::<ControllerRevision>), compared: Arc::default() };
+        let compared = this.compared.clone();
+        builder.on_change(&revisions, move |change, _| {
+            if let Change::Deleted(revision) = change {
+                compared.lock().remove(&revision.metadata.uid);
+            }
+        });
+        this
+    }
+
+    /// Whether `revision` holds the template of `owner`. `compare` is called once for each generation.
+    fn holds_template(&self, revision: &ControllerRevision, owner: &impl Kind, compare: impl Fn(&ControllerRevision) -> bool) -> bool {
+        let (template, mut compared) = ((owner.uid(), owner.meta().generation), self.compared.lock());
+        if let Some((_, holds)) = compared.get(&revision.metadata.uid).filter(|(known, _)| *known == template) {
+            return *holds;
+        }
+        let holds = compare(revision);
+        // The entry of a revision that has left the cache would never be removed.
+        if self.orphans.informer().get(&Key::of(revision)).is_some() {
+            compared.insert(revision.uid(), (template, holds));
+        }
+        holds
+    }
+}
+
 /// The revisions of one owner, oldest first.
 pub(super) struct History<'a, O> {
     objects: &'a Objects,
+    cache: &'a RevisionCache,
     owner: &'a O,
     pods: &'a [Arc<Pod>],
     revisions: Vec<Arc<ControllerRevision>>,
 }
 
-impl<'a, O: Kind> History<'a, O> {
+impl<'a, O: Workload> History<'a, O> {
     /// Claims the revisions of `owner`, whose pods are `pods`.
     pub(super) async fn claim(
         objects: &'a Objects,
-        cache: &Informer<ControllerRevision>,
+        cache: &'a RevisionCache,
         owner: &'a O,
         selector: &Selector,
         pods: &'a [Arc<Pod>],
     ) -> Result<Self, RequestError> {
-        let mut revisions = claim_all(objects, claim_candidates(cache, owner), owner, None, |one| selector.matches(one.labels())).await?;
+        let candidates = claim_candidates(&cache.orphans, owner, &owner.label_selector().unwrap_or_default());
+        let mut revisions = claim_all(objects, candidates, owner, None, |one| selector.matches(one.labels())).await?;
         revisions.sort_by_key(|revision| revision.revision);
-        Ok(Self { objects, owner, pods, revisions })
+        Ok(Self { objects, cache, owner, pods, revisions })
     }
 
     /// The template of the revision with this name.
@@ -61,10 +105,11 @@ impl<'a, O: Kind> History<'a, O> {
         template_of(self.revisions.iter().find(|revision| revision.name_any() == name)?)
     }
 
-    /// Makes sure that `template` has a revision, numbered above those of all other templates.
+    /// Makes sure that the owner's `template` has a revision, numbered above those of all other templates.
     pub(super) async fn record(&self, template: &PodTemplateSpec, collisions: Option<i32>) -> Result<Latest, RequestError> {
         let matches_template = matches_template(template);
-        let (same, others): (Vec<_>, Vec<_>) = self.revisions.iter().partition(|revision| matches_template(revision));
+        let (same, others): (Vec<_>, Vec<_>) =
+            self.revisions.iter().partition(|revision| self.cache.holds_template(revision, self.owner, &matches_template));
         let (number, collisions) = (others.last().and_then(|other| other.revision).unwrap_or(0).saturating_add(1), collisions.unwrap_or(0));
         // Of duplicates, take one that pods are running, so that they are not replaced.
         let Some(found) = same.into_iter().max_by_key(|revision| self.has_pods(revision)) else {
@@ -147,7 +192,7 @@ fn data(template: &PodTemplateSpec) -> Value {
 
 /// Returns a test for whether a revision holds `template`, as it is or as [`data`] writes it.
 fn matches_template(template: &PodTemplateSpec) -> impl Fn(&ControllerRevision) -> bool {
-    let written = PodTemplateSpec::deserialize(&data(template)["spec"]["template"]).ok();
+    let written = LazyLock::new(move || PodTemplateSpec::deserialize(&data(template)["spec"]["template"]).ok());
     move |revision| template_of(revision).is_some_and(|stored| stored == *template || Some(&stored) == written.as_ref())
 }
 

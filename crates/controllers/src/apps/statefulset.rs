@@ -8,7 +8,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
+use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::ResourceExt;
@@ -16,7 +16,7 @@ use serde_json::json;
 use tricorn_client::{EventKind, Informer, Key, Next, RequestError};
 
 use self::plan::{Revisions, identity_labels, new_pod, ordinal, ordinals, plan, split_ordinal, status};
-use super::history::History;
+use super::history::{History, RevisionCache};
 use crate::framework::pod_control::{Action, PodControl, SyncState, Workload};
 use crate::framework::{Builder, Context, ControllerError, labels, parallelize, pods};
 
@@ -44,7 +44,7 @@ impl Workload for StatefulSet {
 struct Controller {
     control: Arc<PodControl<StatefulSet>>,
     claims: Informer<PersistentVolumeClaim>,
-    revisions: Informer<ControllerRevision>,
+    revisions: RevisionCache,
 }
 
 /// Runs the controller until shutdown.
@@ -53,7 +53,7 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let this = Arc::new(Controller {
         control: PodControl::new(&context, &mut builder),
         claims: builder.reads(),
-        revisions: builder.owns("StatefulSet"),
+        revisions: RevisionCache::watch(&mut builder, "StatefulSet"),
     });
     let sets = builder.index(claims::by_prefix);
     builder.on_change(&this.claims, move |change, queue| {
@@ -75,21 +75,22 @@ impl Controller {
         let old_status = set.status.clone().unwrap_or_default();
         let latest = history.record(&spec.template, old_status.collision_count).await?;
         // If the current revision has been deleted, its template is lost and the latest takes its place.
-        let current = old_status.current_revision.and_then(|name| Some((history.template(&name)?, name)));
-        let (current_template, current) = current.unwrap_or_else(|| (spec.template.clone(), latest.name.clone()));
+        let current =
+            old_status.current_revision.filter(|name| *name != latest.name).and_then(|name| Some((history.template(&name)?, name)));
+        let (current_template, current) = current.map_or_else(|| (None, latest.name.clone()), |(template, name)| (Some(template), name));
         let revisions = Revisions { current, update: latest.name };
         let mut executed = Ok(());
         if sync.may_manage_pods() {
-            executed = self.execute(&sync, &owned, &revisions, [&current_template, &spec.template]).await;
+            executed = self.execute(&sync, &owned, &revisions, [current_template.as_ref().unwrap_or(&spec.template), &spec.template]).await;
             history.truncate(&[&revisions.current, &revisions.update], spec.revision_history_limit).await?;
         }
         let now = control.clock.now();
         let mut status = status(set, &owned, &revisions, now);
         status.collision_count = Some(latest.collisions);
         if set.status.as_ref() != Some(&status) {
-            control.objects.update_status(&StatefulSet { status: Some(status), ..set.clone() }).await?;
+            control.write_status(&sync, &StatefulSet { status: Some(status), ..set.clone() }).await?;
         }
-        executed.map(|()| control.next(&sync, pods::next_available(&owned, spec.min_ready_seconds.unwrap_or(0), now)))
+        executed.map(|()| control.end_sync(&sync, owned.len(), pods::next_available(&owned, spec.min_ready_seconds.unwrap_or(0), now)))
     }
 
     async fn execute(

@@ -2,6 +2,7 @@
 
 use std::fmt::{Debug, Display};
 use std::hash::Hash;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use futures::FutureExt;
@@ -11,6 +12,7 @@ use parking_lot::Mutex;
 use tricorn_client::{Change, Index, Informer, Key, Kind, Next, Queue, RequestError, Subscription};
 
 use super::owners::controller_keys;
+use super::pacer::Pacer;
 use super::{Context, ControllerError};
 
 /// Keys that a controller reconciles at a time, unless it says otherwise.
@@ -46,6 +48,8 @@ pub(crate) struct Builder<Q = Key> {
     handlers: Vec<Box<dyn FnOnce() -> Subscription + Send>>,
     tasks: Vec<BoxFuture<'static, ()>>,
     starting: Arc<IsIdle>,
+    /// Set before the first reconcile.
+    has_started: Arc<AtomicBool>,
 }
 
 impl<Q: Clone + Eq + Hash + Debug + Display + Send + Sync + 'static> Builder<Q> {
@@ -59,6 +63,7 @@ impl<Q: Clone + Eq + Hash + Debug + Display + Send + Sync + 'static> Builder<Q> 
             handlers: Vec::new(),
             tasks: Vec::new(),
             starting: context.activity.track(|| false),
+            has_started: Arc::default(),
         }
     }
 
@@ -104,6 +109,20 @@ impl<Q: Clone + Eq + Hash + Debug + Display + Send + Sync + 'static> Builder<Q> 
         self.handlers.push(Box::new(move || informer.subscribe(move |change| handler(change, &queue))));
     }
 
+    /// Like [`Builder::on_change`], but not for the objects that exist at the start, when every key must be queued by another handler.
+    pub(crate) fn on_later_change<K: Resource + Send + Sync + 'static>(
+        &mut self,
+        informer: &Informer<K>,
+        handler: impl Fn(&Change<K>, &Queue<Q>) + Send + Sync + 'static,
+    ) {
+        let has_started = self.has_started.clone();
+        self.on_change(informer, move |change, queue| {
+            if has_started.load(Ordering::SeqCst) {
+                handler(change, queue);
+            }
+        });
+    }
+
     /// Runs `task` alongside the workers, from when the caches have synced until it or the controller ends.
     pub(crate) fn task(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.push(task.boxed());
@@ -121,11 +140,14 @@ impl<Q: Clone + Eq + Hash + Debug + Display + Send + Sync + 'static> Builder<Q> 
     where
         R: Future<Output = Result<Next, RequestError>> + Send + 'static,
     {
-        let Self { context, queue, workers, syncs, handlers, tasks, starting } = self;
+        let Self { context, queue, workers, syncs, handlers, tasks, starting, has_started } = self;
         if context.shutdown.run_until_cancelled(join_all(syncs)).await.is_none() {
             return Ok(());
         }
         let _subscriptions: Vec<Subscription> = handlers.into_iter().map(|attach| attach()).collect();
+        has_started.store(true, Ordering::SeqCst);
+        // Most objects are already right, so a new leader handles changes before it has checked them all.
+        queue.defer_waiting();
         let tracked = queue.clone();
         let _running = context.activity.track(move || tracked.is_idle());
         drop(starting);
@@ -136,10 +158,22 @@ impl<Q: Clone + Eq + Hash + Debug + Display + Send + Sync + 'static> Builder<Q> 
 }
 
 impl Builder {
-    /// The informer of `K`. Each change queues the object's own key.
+    /// Spaces out the syncs of this controller's keys.
+    pub(crate) fn pacer(&self) -> Pacer {
+        Pacer(self.queue())
+    }
+
+    /// The informer of `K`. Each change queues the object's own key, and a change of its spec does not wait for the [`Pacer`].
     pub(crate) fn watches<K: Kind>(&mut self) -> Informer<K> {
         let informer = self.context.informers.of::<K>();
-        self.on_change(&informer, |change, queue| queue.add(Key::of(change.latest().as_ref())));
+        self.on_change(&informer, |change, queue| {
+            let object = change.latest().as_ref();
+            if change.old().is_some_and(|old| old.meta().generation == object.meta().generation) {
+                queue.add(Key::of(object));
+            } else {
+                queue.add_urgent(Key::of(object));
+            }
+        });
         informer
     }
 

@@ -60,6 +60,7 @@ pub(crate) struct Harness {
     register: Box<dyn Fn(&mut Manager) + Send + Sync>,
     term: Option<Term>,
     denials: Arc<Mutex<Vec<String>>>,
+    requests: Arc<Mutex<Vec<String>>>,
 }
 
 impl Harness {
@@ -91,7 +92,17 @@ impl Harness {
         let api = ApiServer::start(server, Registry::new(store, Encryption::default()));
         let client = in_process(api.local_service(UserInfo::new("admin", ["system:masters"]), None), "default");
         let (objects, config, register) = (Objects::new(client.clone(), "test"), Arc::new(config), Box::new(register));
-        let mut harness = Self { client, objects, clock: Clock::default(), api, config, register, term: None, denials: Arc::default() };
+        let mut harness = Self {
+            client,
+            objects,
+            clock: Clock::default(),
+            api,
+            config,
+            register,
+            term: None,
+            denials: Arc::default(),
+            requests: Arc::default(),
+        };
         harness.until("the API server is ready", async || harness.api.is_ready().then_some(())).await;
         harness.create::<ServiceAccount>(json!({"metadata": {"name": "default"}})).await;
         harness.resume();
@@ -101,10 +112,11 @@ impl Harness {
     /// Starts the controllers with empty caches and no memory, as on a new leader.
     pub(crate) fn resume(&mut self) {
         assert!(self.term.is_none(), "the controllers are running");
-        let (api, denials) = (self.api.clone(), self.denials.clone());
-        let connect = move |user| client_recording_denials(&api, user, &denials);
+        let (api, denials, requests) = (self.api.clone(), self.denials.clone(), self.requests.clone());
+        let connect = move |user| recording_client(&api, user, &denials, &requests);
         let (shutdown, mut manager) = (CancellationToken::new(), Manager::default());
         let informers = Informers::new(connect(manager_user()), shutdown.clone());
+        informers.watch_compact_pods();
         let (recorder, recording) = Recorder::new(connect(manager_user()), "controllermanager", "", shutdown.clone());
         (self.register)(&mut manager);
         let mut term =
@@ -168,6 +180,12 @@ impl Harness {
 
     fn assert_no_denials(&self) {
         assert_eq!(*self.denials.lock(), [""; 0], "a controller's role lacks a permission");
+    }
+
+    /// Waits until the controllers are idle, and returns their requests since the last call, each as `METHOD path`.
+    pub(crate) async fn take_requests(&self) -> Vec<String> {
+        self.wait_idle().await;
+        std::mem::take(&mut self.requests.lock())
     }
 
     /// Typed requests as another user.
@@ -264,10 +282,11 @@ fn split<K: Kind<Scope: 'static>>(name: &str) -> (Option<&str>, &str) {
     name.split_once('/').map_or((default_namespace::<K>(), name), |(namespace, name)| (Some(namespace), name))
 }
 
-/// A client that acts as `user` and adds each RBAC denial to `denials`. A 403 from admission is not recorded.
-fn client_recording_denials(api: &ApiServer, user: UserInfo, denials: &Arc<Mutex<Vec<String>>>) -> Client {
-    let (service, denials) = (api.local_service(user, None), denials.clone());
+/// A client that acts as `user`, and adds each request to `requests` and each RBAC denial to `denials`. A 403 from admission is not recorded.
+fn recording_client(api: &ApiServer, user: UserInfo, denials: &Arc<Mutex<Vec<String>>>, requests: &Arc<Mutex<Vec<String>>>) -> Client {
+    let (service, denials, requests) = (api.local_service(user, None), denials.clone(), requests.clone());
     let service_recording_denials = tower::service_fn(move |request: http::Request<Body>| {
+        requests.lock().push(format!("{} {}", request.method(), request.uri().path()));
         let (service, denials) = (service.clone(), denials.clone());
         async move {
             let Ok(response) = service.oneshot(request).await;

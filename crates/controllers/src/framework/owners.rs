@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
 use kube::core::Status;
 use kube::{Resource, ResourceExt};
 use serde_json::{Value, json};
-use tricorn_client::{Change, Informer, Key, Kind, Objects, RequestError};
+use tricorn_client::{Change, Index, Key, Kind, Objects, RequestError};
+
+use super::labels;
 
 /// The owner that is marked as the controller.
 pub(crate) fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
@@ -61,9 +63,20 @@ fn claim(object: &ObjectMeta, owner_uid: &str, owner_deleting: bool, matches: bo
     }
 }
 
-/// The objects that `owner` controls, and the orphans of its namespace.
-pub(crate) fn claim_candidates<K: Kind>(cache: &Informer<K>, owner: &impl Kind) -> Vec<Arc<K>> {
-    [cache.controlled_by(&owner.uid().unwrap_or_default()), cache.uncontrolled_in(&owner.namespace().unwrap_or_default())].concat()
+/// Index function for [`claim_candidates`]: the labels of objects that have no controller.
+pub(crate) fn orphans_by_label<K: Resource>(object: &K) -> Vec<String> {
+    if controller_of(object.meta()).is_none() { labels::by_label(object) } else { Vec::new() }
+}
+
+/// The objects that `owner` controls, and the orphans of its namespace that have the selector's `matchLabels`.
+pub(crate) fn claim_candidates<K: Kind>(orphans: &Index<K>, owner: &impl Kind, selector: &LabelSelector) -> Vec<Arc<K>> {
+    let (cache, namespace) = (orphans.informer(), owner.meta().namespace.as_deref().unwrap_or_default());
+    let mut candidates = cache.controlled_by(owner.meta().uid.as_deref().unwrap_or_default());
+    candidates.extend(match selector.match_labels.as_ref().filter(|labels| !labels.is_empty()) {
+        Some(required) => labels::selected(orphans, namespace, required),
+        None => cache.uncontrolled_in(namespace),
+    });
+    candidates
 }
 
 /// The `candidates` that `owner` controls, after it has adopted the orphans that match and released the objects that no longer do.

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -15,9 +16,14 @@ use tricorn_client::{Change, Clock, Deletion, EventKind, Index, Informer, Key, K
 
 use super::backoff::ReplacementBackoff;
 use super::expectations::Expectations;
-use super::owners::{claim_all, controller_of};
-use super::parallelize::slow_start;
+use super::own_writes::OwnWrites;
+use super::owners::{claim_all, claim_candidates, controller_of, orphans_by_label};
+use super::pacer::Pacer;
+use super::parallelize::{self, slow_start};
 use super::{Builder, Context, labels, pods};
+
+/// A sync that creates or deletes more pods than this records one event for all of them.
+const MAX_SEPARATE_EVENTS: usize = 3;
 
 /// What a controller does to a pod.
 #[derive(Clone, Copy, Debug)]
@@ -78,12 +84,20 @@ pub(crate) struct SyncState<W> {
     /// Whether the cache shows all earlier creations and deletions, so that pods may be counted.
     pub(crate) expectations_satisfied: bool,
     delays: HashMap<String, Duration>,
+    /// Whether this sync has tried to create or delete a pod, or to write the status.
+    has_written: AtomicBool,
+    has_changed_pods: AtomicBool,
 }
 
 impl<W: Workload> SyncState<W> {
     /// Whether pods may be created and deleted.
     pub(crate) fn may_manage_pods(&self) -> bool {
         self.expectations_satisfied && self.owner.meta().deletion_timestamp.is_none()
+    }
+
+    /// Whether this sync has created or deleted a pod, which queues the workload again.
+    pub(crate) fn has_changed_pods(&self) -> bool {
+        self.has_changed_pods.load(Ordering::Relaxed)
     }
 
     /// Whether pods with this [`Workload::backoff_key`] may not be created yet.
@@ -108,13 +122,16 @@ pub(crate) struct PodControl<W> {
     pub(crate) owners: Informer<W>,
     pub(crate) pods: Informer<Pod>,
     orphans: Index<Pod>,
+    owners_by_selector: Index<W>,
+    own_writes: OwnWrites<W>,
+    pacer: Pacer,
     expectations: Expectations,
     states: Mutex<HashMap<Key, WorkloadState>>,
 }
 
-/// Index function: the labels of pods that have no controller.
-fn orphans_by_label(pod: &Pod) -> Vec<String> {
-    if controller_of(&pod.metadata).is_none() { labels::by_label(pod) } else { Vec::new() }
+/// Index function for [`labels::selecting`].
+fn by_selector<W: Workload>(owner: &W) -> Vec<String> {
+    labels::by_required_labels(owner, owner.label_selector().and_then(|selector| selector.match_labels).as_ref())
 }
 
 impl<W: Workload> PodControl<W> {
@@ -126,12 +143,15 @@ impl<W: Workload> PodControl<W> {
             clock: context.clock.clone(),
             owners: builder.watches(),
             pods: builder.reads(),
-            orphans: builder.index(orphans_by_label),
+            orphans: builder.index(orphans_by_label::<Pod>),
+            owners_by_selector: builder.index(by_selector::<W>),
+            own_writes: OwnWrites::new(builder),
+            pacer: builder.pacer(),
             expectations: Expectations::default(),
             states: Mutex::default(),
         });
         let own = this.clone();
-        builder.on_change(&this.pods, move |change, queue| own.pod_changed(change, queue));
+        builder.on_later_change(&this.pods, move |change, queue| own.pod_changed(change, queue));
         this
     }
 
@@ -162,7 +182,7 @@ impl<W: Workload> PodControl<W> {
             self.expectations.observe(&owner, change);
             queue.add(owner);
         } else if !is_gone && is_newly_adoptable(change) {
-            let candidates = self.owners.in_namespace(&pod.namespace().unwrap_or_default());
+            let candidates = labels::selecting(&self.owners_by_selector, pod.as_ref());
             candidates.iter().filter(|owner| selects(owner.as_ref(), pod)).for_each(|owner| queue.add(Key::of(owner.as_ref())));
         }
     }
@@ -179,7 +199,8 @@ impl<W: Workload> PodControl<W> {
         }
     }
 
-    /// Starts a sync; `None` if the workload is gone. Call it before reading pods from the cache.
+    /// Starts a sync; `None` if the workload is gone, or if the cache lacks its last status, whose arrival queues it again.
+    /// Call it before reading pods from the cache.
     pub(crate) fn begin_sync(&self, key: Key) -> Option<SyncState<W>> {
         let (owner, mut states) = (self.owners.get(&key), self.states.lock());
         let Some(owner) = owner else {
@@ -187,6 +208,9 @@ impl<W: Workload> PodControl<W> {
             self.expectations.forget(&key);
             return None;
         };
+        if self.own_writes.is_stale(&owner) {
+            return None;
+        }
         let (meta, state) = (owner.meta(), states.entry(key.clone()).or_default());
         if state.uid != meta.uid {
             self.expectations.forget(&key);
@@ -200,24 +224,38 @@ impl<W: Workload> PodControl<W> {
             self.recorder.event(owner.as_ref(), EventKind::Warning, "BackOff", message);
         }
         let delays = state.backoff.delays(self.clock.instant());
-        Some(SyncState { expectations_satisfied: self.expectations.satisfied(&key), key, owner, delays })
+        Some(SyncState {
+            expectations_satisfied: self.expectations.satisfied(&key),
+            key,
+            owner,
+            delays,
+            has_written: AtomicBool::new(false),
+            has_changed_pods: AtomicBool::new(false),
+        })
     }
 
-    /// When to reconcile again although nothing changes: after `delay`, when a back-off ends, or when expectations expire.
-    pub(crate) fn next(&self, sync: &SyncState<W>, delay: Option<Duration>) -> Next {
+    /// Writes the status of `updated`, unless the workload has changed since the sync began.
+    pub(crate) async fn write_status(&self, sync: &SyncState<W>, updated: &W) -> Result<(), RequestError> {
+        sync.has_written.store(true, Ordering::Relaxed);
+        self.own_writes.record(&self.objects.update_status(updated).await?);
+        Ok(())
+    }
+
+    /// Ends a sync that has looked at `items` pods and nodes. Returns when to reconcile again although nothing changes: after `delay`,
+    /// when a back-off ends, or when expectations expire.
+    pub(crate) fn end_sync(&self, sync: &SyncState<W>, items: usize, delay: Option<Duration>) -> Next {
+        self.pacer.synced(&sync.key, items, sync.has_written.load(Ordering::Relaxed));
         Next::earliest([delay, sync.delays.values().min().copied(), self.expectations.time_until_expiry(&sync.key)])
     }
 
     /// The workload's pods, after it has adopted the orphans that match it and released the pods that no longer do.
     pub(crate) async fn claim(&self, sync: &SyncState<W>) -> Result<Vec<Arc<Pod>>, RequestError> {
-        let (owner, namespace) = (sync.owner.as_ref(), &sync.key.namespace);
-        let mut candidates = self.pods.controlled_by(owner.meta().uid.as_deref().unwrap_or_default());
+        let owner = sync.owner.as_ref();
         let label_selector = owner.label_selector().unwrap_or_default();
-        let Some(selector) = labels::workload_selector(&label_selector) else { return Ok(candidates) };
-        candidates.extend(match label_selector.match_labels.filter(|labels| !labels.is_empty()) {
-            Some(required) => labels::selected(&self.orphans, namespace, &required),
-            None => self.pods.uncontrolled_in(namespace),
-        });
+        let Some(selector) = labels::workload_selector(&label_selector) else {
+            return Ok(self.pods.controlled_by(owner.meta().uid.as_deref().unwrap_or_default()));
+        };
+        let candidates = claim_candidates(&self.orphans, owner, &label_selector);
         claim_all(&self.objects, candidates, owner, W::POD_FINALIZER, |pod| selector.matches(pod.labels()) && owner.accepts(pod)).await
     }
 
@@ -239,10 +277,11 @@ impl<W: Workload> PodControl<W> {
         if to_create.is_empty() && to_delete.is_empty() {
             return Ok(());
         }
+        sync.has_written.store(true, Ordering::Relaxed);
         self.expectations.expect(&sync.key, to_create.len(), &to_delete, &self.pods);
         let now = self.clock.instant();
         self.with_backoff(&sync.key, |backoff| to_create.iter().for_each(|pod| backoff.creating(W::backoff_key(pod), now)));
-        let mut errors: Vec<RequestError> = Vec::new();
+        let (mut created, mut deleted, mut errors) = (Vec::new(), Vec::new(), Vec::<RequestError>::new());
         for batch in slow_start(to_create.len()) {
             // Whatever rejected one pod, such as a quota, would reject the rest. AlreadyExists concerns only that one pod.
             if errors.iter().any(|error| !error.is_already_exists()) {
@@ -250,49 +289,69 @@ impl<W: Workload> PodControl<W> {
                 continue;
             }
             let requests: Vec<_> = to_create[batch].iter().map(|pod| self.create(sync, pod, prepare(pod))).collect();
-            errors.extend(join_all(requests).await.into_iter().filter_map(Result::err));
+            for result in join_all(requests).await {
+                match result {
+                    Ok(name) => created.push(name),
+                    Err(error) => errors.push(error),
+                }
+            }
         }
-        let requests: Vec<_> = to_delete.iter().map(|pod| self.delete(sync, pod)).collect();
-        errors.extend(join_all(requests).await.into_iter().filter_map(Result::err));
+        self.report_success(sync, Action::Create, &created);
+        for (result, pod) in parallelize::each(to_delete, |pod| async move { (self.delete(sync, &pod).await, pod) }).await {
+            match result {
+                Ok(()) => deleted.push(pod.name_any()),
+                Err(error) => errors.push(error),
+            }
+        }
+        self.report_success(sync, Action::Delete, &deleted);
+        sync.has_changed_pods.store(!created.is_empty() || !deleted.is_empty(), Ordering::Relaxed);
         errors.into_iter().rfind(|error| !error.is_namespace_terminating()).map_or(Ok(()), Err)
     }
 
+    /// Returns the name of the new pod.
     async fn create(
         &self,
         sync: &SyncState<W>,
         pod: &Pod,
         prepare: impl Future<Output = Result<(), RequestError>>,
-    ) -> Result<(), RequestError> {
+    ) -> Result<String, RequestError> {
         let created = async {
             prepare.await?;
             self.objects.create(pod).await
-        }
-        .await;
-        match &created {
-            Ok(created) => self.report(sync, Action::Create, created, None),
-            Err(error) => {
-                self.expectations.creation_observed(&sync.key);
-                if !error.is_namespace_terminating() && !error.is_already_exists() {
-                    self.report(sync, Action::Create, pod, Some(error));
-                }
+        };
+        created.await.map(|created| created.name_any()).inspect_err(|error| {
+            self.expectations.creation_observed(&sync.key);
+            if !error.is_namespace_terminating() && !error.is_already_exists() {
+                self.report_failure(sync, Action::Create, pod, error);
             }
-        }
-        created.map(drop)
+        })
     }
 
     async fn delete(&self, sync: &SyncState<W>, pod: &Pod) -> Result<(), RequestError> {
         let deleted = self.objects.delete::<Pod>(sync.key.namespace(), pods::name(pod), &Deletion::of_uid(pods::uid(pod))).await;
-        // A conflict means that the UID precondition failed: the pod is already gone, and another has its name.
-        if !deleted.as_ref().is_err_and(RequestError::is_conflict) {
-            self.report(sync, Action::Delete, pod, deleted.as_ref().err());
-        }
-        deleted.inspect_err(|_| self.expectations.deletion_observed(&sync.key, pods::uid(pod)))
+        deleted.inspect_err(|error| {
+            self.expectations.deletion_observed(&sync.key, pods::uid(pod));
+            // A conflict means that the UID precondition failed: the pod is already gone, and another has its name.
+            if !error.is_conflict() {
+                self.report_failure(sync, Action::Delete, pod, error);
+            }
+        })
     }
 
-    fn report(&self, sync: &SyncState<W>, action: Action, pod: &Pod, error: Option<&RequestError>) {
-        let (kind, outcome) = if error.is_some() { (EventKind::Warning, "Failed") } else { (EventKind::Normal, "Successful") };
-        let message = sync.owner.event_message(action, pods::name(pod), error.map(RequestError::message).as_deref());
-        self.recorder.event(sync.owner.as_ref(), kind, &format!("{outcome}{action}"), message);
+    fn report_success(&self, sync: &SyncState<W>, action: Action, pods: &[String]) {
+        let owner = sync.owner.as_ref();
+        let record = |message| self.recorder.event(owner, EventKind::Normal, &format!("Successful{action}"), message);
+        match pods {
+            [first, others @ ..] if pods.len() > MAX_SEPARATE_EVENTS => {
+                record(format!("{} (and {} more: {})", owner.event_message(action, first, None), others.len(), others.join(", ")));
+            }
+            _ => pods.iter().for_each(|pod| record(owner.event_message(action, pod, None))),
+        }
+    }
+
+    fn report_failure(&self, sync: &SyncState<W>, action: Action, pod: &Pod, error: &RequestError) {
+        let message = sync.owner.event_message(action, pods::name(pod), Some(&error.message()));
+        self.recorder.event(sync.owner.as_ref(), EventKind::Warning, &format!("Failed{action}"), message);
     }
 }
 

@@ -104,7 +104,9 @@ async fn updating_a_cached_object_keeps_its_managed_fields() {
 
     h.create::<ConfigMap>(json!({"metadata": {"name": "a"}, "data": {"k": "v"}})).await;
 
-    let map = h.wait_for::<ConfigMap>("a", |map| map.metadata.annotations.is_some()).await;
+    h.wait_for::<ConfigMap>("a", |map| map.metadata.annotations.is_some()).await;
+    // Only a list returns managed fields.
+    let map = h.list::<ConfigMap>().await.into_iter().find(|map| map.metadata.name.as_deref() == Some("a")).unwrap();
     let mut managers: Vec<_> = map.metadata.managed_fields.unwrap().into_iter().filter_map(|entry| entry.manager).collect();
     managers.sort();
     assert_eq!(managers, ["root-ca-cert-publisher", "test"]);

@@ -19,7 +19,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource as _;
 use parking_lot::{Mutex, RwLock};
 use serde_json::{Value, json};
-use tricorn_client::{EventKind, Informers, Next, Recorder, RequestError};
+use tricorn_client::{EventKind, Informers, Next, PartialObjectMetadata, Recorder, RequestError};
 
 use self::graph::{Graph, Node, WorkItem};
 use self::monitors::Monitors;
@@ -80,6 +80,7 @@ impl Collector {
     }
 
     fn warn(&self, node: &Node, reason: &str, message: String) {
-        self.recorder.event_about(node.object.object_ref(&node.resource.resource), EventKind::Warning, reason, message);
+        let object = PartialObjectMetadata { metadata: node.meta().clone() };
+        self.recorder.event_about(object.object_ref(&node.resource.resource), EventKind::Warning, reason, message);
     }
 }

@@ -9,21 +9,24 @@ use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, Preconditions};
-use tricorn_client::{Clock, Informer, Key, Next, Objects, RequestError};
+use tricorn_client::{Clock, Informer, Key, Next, Objects, Queue, RequestError};
 
 use self::plan::{Progress, Remaining};
 use super::dynamic::DynamicApi;
 use super::garbage_collector::{FOREGROUND, ORPHAN, has_finalizer};
 use crate::framework::discovery::{self, ServedResource};
-use crate::framework::{Builder, Context, ControllerError, parallelize};
+use crate::framework::{Builder, Context, ControllerError, pacer, parallelize};
 
 const WORKERS: usize = 10;
 /// The entry of `spec.finalizers` that stands for a namespace's content.
 const FINALIZER: &str = "kubernetes";
 /// How often content that is still terminating is listed again.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The least time until the next listing, for each object that is left, so that listing takes a fixed share of the time at any size.
+const DELAY_PER_OBJECT: Duration = Duration::from_micros(200);
 
 struct Controller {
+    queue: Queue<Key>,
     namespaces: Informer<Namespace>,
     objects: Objects,
     clock: Clock,
@@ -32,7 +35,8 @@ struct Controller {
 /// Runs the controller until shutdown.
 pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "namespace").workers(WORKERS);
-    let this = Controller { namespaces: builder.watches(), objects: context.objects(), clock: context.clock.clone() };
+    let this =
+        Controller { queue: builder.queue(), namespaces: builder.watches(), objects: context.objects(), clock: context.clock.clone() };
     builder.reconcile(Arc::new(this), Controller::reconcile).await
 }
 
@@ -52,6 +56,7 @@ impl Controller {
                 _ => Ok(Next::Done),
             };
         }
+        self.queue.hold(key, pacer::times(DELAY_PER_OBJECT, progress.remaining.iter().map(|remaining| remaining.count).sum()));
         progress.update_conditions(updated.status.get_or_insert_default().conditions.get_or_insert_default(), self.clock.now());
         if updated.status != namespace.status
             && let Err(error) = self.objects.update_status(&updated).await

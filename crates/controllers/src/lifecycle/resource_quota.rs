@@ -18,10 +18,12 @@ use tricorn_meta::Timestamp;
 
 use self::counter::ObjectCounter;
 use self::plan::Inventory;
-use crate::framework::{Builder, Context, ControllerError, pods};
+use crate::framework::{Builder, Context, ControllerError, pacer, pods};
 
 /// Delay between a change and the recount, so that many changes share one recount.
 const BATCH_DELAY: Duration = Duration::from_millis(200);
+/// The least time until the next recount, for each object that was evaluated, so that a large namespace cannot keep a core busy.
+const DELAY_PER_OBJECT: Duration = Duration::from_micros(250);
 /// Each quota is recounted at least this often. During a rolling upgrade, an older server may charge for an object that is never stored,
 /// which no watch reports.
 const RESYNC_SECONDS: u64 = 300;
@@ -36,6 +38,7 @@ struct Controller {
     resource_claims: Informer<ResourceClaim>,
     device_classes: Informer<DeviceClass>,
     counter: ObjectCounter,
+    queue: Queue<Key>,
     objects: Objects,
     clock: Clock,
 }
@@ -62,6 +65,7 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
         resource_claims: watch_usage(&mut builder, &quotas, |old: &ResourceClaim, new| old.annotations() != new.annotations()),
         device_classes,
         counter: ObjectCounter::new(context.clone(), quotas.clone(), builder.queue()),
+        queue: builder.queue(),
         quotas,
         objects: context.objects(),
         clock: context.clock.clone(),
@@ -138,7 +142,7 @@ impl Controller {
         version: Option<&str>,
     ) -> Result<BTreeMap<(&'a str, &'a str), Inventory>, RequestError> {
         let namespace = quota.metadata.namespace.as_deref().unwrap_or_default();
-        let mut inventory = BTreeMap::new();
+        let (mut inventory, mut evaluated) = (BTreeMap::new(), 0);
         for (group, plural) in plan::resources(quota) {
             let objects = match (group, plural) {
                 ("", "pods") => self.read(&self.pods, namespace, version).await?,
@@ -147,8 +151,12 @@ impl Controller {
                 plan::RESOURCE_CLAIMS => self.read(&self.resource_claims, namespace, version).await?,
                 _ => self.counter.count(group, plural, namespace, version).await?.map_or(Inventory::Unknown, Inventory::Number),
             };
+            if let Inventory::Objects(objects) = &objects {
+                evaluated += objects.len();
+            }
             inventory.insert((group, plural), objects);
         }
+        self.queue.hold(Key::of(quota), pacer::times(DELAY_PER_OBJECT, evaluated));
         if plan::limits_extended_resources(quota) {
             let classes = match version {
                 Some(version) => {

@@ -11,7 +11,7 @@ use kube::ResourceExt;
 use tricorn_client::{Change, Index, Key, Queue};
 use tricorn_meta::IpFamily;
 
-use crate::framework::{Builder, pods};
+use crate::framework::{Builder, labels, pods};
 
 /// The label on the Endpoints and EndpointSlices of a headless Service.
 const HEADLESS: &str = "service.kubernetes.io/headless";
@@ -84,16 +84,14 @@ impl Backends {
     /// Indexes pods by label, and makes `builder` queue each Service whose backends change.
     pub(super) fn watch(builder: &mut Builder) -> Self {
         let pods = builder.index(pods::by_label);
-        // A Service is indexed under one label of its selector, in the form of `pods::by_label`. Every pod that it selects has that label.
-        let services = builder.index(|service: &Service| {
-            let first = selector(service).and_then(BTreeMap::first_key_value);
-            Vec::from_iter(first.map(|(key, value)| format!("{}/{key}={value}", service.namespace().unwrap_or_default())))
-        });
+        let services = builder
+            .index(|service: &Service| selector(service).map_or_default(|required| labels::by_required_labels(service, Some(required))));
         let this = Self { pods, services };
         let own = this.clone();
-        builder.on_change(this.pods.informer(), move |change, queue| {
+        builder.on_later_change(this.pods.informer(), move |change, queue| {
             if affects_backends(change) {
-                change.old().into_iter().chain([change.latest()]).for_each(|pod| own.queue_services(pod, queue));
+                let relabelled = change.old().filter(|old| old.labels() != change.latest().labels());
+                relabelled.into_iter().chain([change.latest()]).for_each(|pod| own.queue_services(pod, queue));
             }
         });
         this
@@ -101,10 +99,7 @@ impl Backends {
 
     /// Queues the Services that select `pod`.
     pub(super) fn queue_services(&self, pod: &Pod, queue: &Queue<Key>) {
-        let selects =
-            |service: &Arc<Service>| selector(service).into_iter().flatten().all(|(key, value)| pod.labels().get(key) == Some(value));
-        let candidates = pods::by_label(pod).into_iter().flat_map(|label| self.services.get(&label));
-        candidates.filter(selects).for_each(|service| queue.add(Key::of(service.as_ref())));
+        labels::selecting(&self.services, pod).iter().for_each(|service| queue.add(Key::of(service.as_ref())));
     }
 
     /// The backends of a Service that have an address of `family`, ordered by pod name.

@@ -56,6 +56,8 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     });
     let own = this.clone();
     builder.on_change(&this.nodes, move |change, queue| own.node_changed(change, queue));
+    let own = this.clone();
+    builder.on_later_change(&this.nodes, move |change, queue| own.zone_changed(change, queue));
     builder.reconcile(this, Controller::reconcile).await
 }
 
@@ -70,7 +72,10 @@ impl Controller {
             self.zones.lock().replace(old, new);
             self.automatic.get(AUTOMATIC).iter().for_each(|service| queue.add(Key::of(service.as_ref())));
         }
-        // A new node's pods may have reached the cache before it.
+    }
+
+    /// Queues the Services with pods on a node whose zone has changed. A new node's pods may have reached the cache before it.
+    fn zone_changed(&self, change: &Change<Node>, queue: &Queue<Key>) {
         let node = change.latest();
         if change.old().and_then(|old| hints::zone(old)) != hints::zone(node) {
             self.pods_by_node.get(&node.name_any()).iter().for_each(|pod| self.backends.queue_services(pod, queue));

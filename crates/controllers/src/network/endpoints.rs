@@ -9,6 +9,8 @@ use tricorn_client::{Deletion, Informer, Key, Next, Objects, RequestError};
 
 use super::backends::{Backend, Backends, Port, families, inherited_labels, is_headless, selector};
 use super::trigger_time::{TriggerTimes, annotate};
+use crate::framework::own_writes::OwnWrites;
+use crate::framework::pacer::Pacer;
 use crate::framework::{Builder, Context, ControllerError, pods};
 
 const MAX_ADDRESSES: usize = 1000;
@@ -21,6 +23,8 @@ struct Controller {
     endpoints: Informer<Endpoints>,
     backends: Backends,
     trigger_times: TriggerTimes,
+    own_writes: OwnWrites<Endpoints>,
+    pacer: Pacer,
     objects: Objects,
 }
 
@@ -33,6 +37,8 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
         endpoints: builder.watches(),
         backends,
         trigger_times: TriggerTimes::default(),
+        own_writes: OwnWrites::new(&mut builder),
+        pacer: builder.pacer(),
         objects: context.objects(),
     };
     builder.reconcile(Arc::new(this), Controller::reconcile).await
@@ -41,6 +47,9 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
 impl Controller {
     async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
         let current = self.endpoints.get(&key);
+        if current.as_ref().is_some_and(|current| self.own_writes.is_stale(current)) {
+            return Ok(Next::Done);
+        }
         let Some(service) = self.services.get(&key) else {
             self.trigger_times.forget(&key);
             // Endpoints that a user wrote stay. The Service is read again, since it may have been created just before its Endpoints.
@@ -57,13 +66,16 @@ impl Controller {
         // An Endpoints object lists only one IP family.
         let backends = families(&service).first().map_or_default(|primary| self.backends.of(&service, *primary));
         let trigger = self.trigger_times.observe(&service, backends.iter().map(|backend| backend.pod.as_ref()));
-        let mut desired = desired(current.as_deref().cloned().unwrap_or_default(), &service, backends);
-        if current.as_deref() == Some(&desired) {
+        let (pods, metadata) = (backends.len(), current.as_ref().map_or_default(|current| current.metadata.clone()));
+        let mut desired = desired(Endpoints { metadata, subsets: None }, &service, backends);
+        let is_right = current.as_deref() == Some(&desired);
+        self.pacer.synced(&key, pods, !is_right);
+        if is_right {
             return Ok(Next::Done);
         }
         annotate(&mut desired.metadata, trigger);
         let result = match current {
-            Some(_) => self.objects.update(&desired).await,
+            Some(_) => self.objects.update(&desired).await.inspect(|written| self.own_writes.record(written)),
             None => self.objects.create(&desired).await,
         };
         match result {

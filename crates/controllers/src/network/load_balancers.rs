@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{Resource, ResourceExt};
 use parking_lot::Mutex;
@@ -26,12 +26,14 @@ use tricorn_client::{Clock, EventKind, Key, Next, Objects, Recorder, RequestErro
 
 use self::caches::Caches;
 use self::plan::{Outcome, Problem};
-use crate::framework::{Builder, Context, ControllerError};
+use crate::framework::{Builder, Context, ControllerError, pacer};
 
 const POOL_NAMESPACE: &str = "kube-system";
 const POOL_NAME: &str = "tricorn-load-balancer";
 /// The only key of the queue.
 const ALL: &str = "all";
+/// The least time between two plans, for each node, since a plan looks at all of them.
+const DELAY_PER_NODE: Duration = Duration::from_micros(100);
 const CONCURRENT_WRITES: usize = 8;
 /// How long a Service stays pending after another program has removed its addresses. MetalLB does that whenever it has no address to
 /// give, and the two controllers must not overwrite each other without a pause.
@@ -73,7 +75,12 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
         clock: context.clock.clone(),
         memory: Mutex::default(),
     });
-    builder.reconcile(this, |this, _| this.reconcile()).await
+    let (queue, nodes) = (builder.queue(), builder.reads::<Node>());
+    let reconcile = move |this: Arc<Controller>, _| {
+        queue.hold(ALL, pacer::times(DELAY_PER_NODE, nodes.len()));
+        this.reconcile()
+    };
+    builder.reconcile(this, reconcile).await
 }
 
 impl Controller {

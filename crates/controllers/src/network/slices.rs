@@ -11,6 +11,8 @@ use tricorn_client::{Deletion, Index, Key, Next, Objects, RequestError};
 pub(super) use self::plan::Desired;
 use self::plan::{MANAGED_BY, SERVICE_NAME};
 use crate::framework::expectations::Expectations;
+use crate::framework::own_writes::OwnWrites;
+use crate::framework::pacer::Pacer;
 use crate::framework::{Builder, Context};
 
 /// Reconciles the slices whose `managed-by` label names one controller.
@@ -19,6 +21,8 @@ pub(super) struct SliceWriter {
     /// By `manager/namespace/service`.
     slices: Index<EndpointSlice>,
     expectations: Expectations,
+    own_writes: OwnWrites<EndpointSlice>,
+    pacer: Pacer,
     objects: Objects,
 }
 
@@ -35,7 +39,8 @@ impl SliceWriter {
     /// Indexes slices by Service, and makes `builder` queue the Service of each of `manager`'s slices that changes.
     pub(super) fn watch(builder: &mut Builder, context: &Context, manager: &'static str) -> Arc<Self> {
         let slices = builder.index(by_service);
-        let this = Arc::new(Self { manager, slices, expectations: Expectations::default(), objects: context.objects() });
+        let (own_writes, pacer) = (OwnWrites::new(builder), builder.pacer());
+        let this = Arc::new(Self { manager, slices, own_writes, pacer, expectations: Expectations::default(), objects: context.objects() });
         let own = this.clone();
         builder.on_change(this.slices.informer(), move |change, queue| {
             let managed = |slice: &EndpointSlice| service_of(slice).filter(|(of, _)| *of == manager).map(|(_, service)| service);
@@ -61,7 +66,13 @@ impl SliceWriter {
             return Ok(Next::After(left));
         }
         self.forget(service);
-        let plan = desired.plan(self.slices.get(&format!("{}/{service}", self.manager)));
+        let current = self.slices.get(&format!("{}/{service}", self.manager));
+        if current.iter().any(|slice| self.own_writes.is_stale(slice)) {
+            return Ok(Next::Done);
+        }
+        let plan = desired.plan(current);
+        let writes = plan.create.len() + plan.update.len() + plan.delete.len();
+        self.pacer.synced(service, desired.groups.values().map(Vec::len).sum(), writes > 0);
         if !plan.create.is_empty() || !plan.delete.is_empty() {
             self.expectations.expect(service, plan.create.len(), &plan.delete, self.slices.informer());
         }
@@ -73,7 +84,7 @@ impl SliceWriter {
             }
         }
         for slice in &plan.update {
-            failure = self.objects.update(slice).await.err().or(failure);
+            failure = self.objects.update(slice).await.inspect(|written| self.own_writes.record(written)).err().or(failure);
         }
         for slice in &plan.delete {
             let uid = slice.uid().unwrap_or_default();

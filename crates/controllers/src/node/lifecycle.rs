@@ -95,7 +95,9 @@ impl Controller {
         } else if change.old().is_none_or(|old| heartbeat(old) != heartbeat(node)) {
             self.heartbeats.lock().insert(node.name_any(), self.clock.instant());
         }
-        if change.old().is_none() {
+        // A new leader sees every node as added, and must not record an event for each.
+        let is_recent = |created: &Time| self.clock.now().duration_since(created.0).unsigned_abs() < self.grace;
+        if is_deleted || (change.old().is_none() && node.metadata.creation_timestamp.as_ref().is_some_and(is_recent)) {
             let (reason, message) = match change {
                 Change::Deleted(_) => ("RemovingNode", format!("Removing Node {} from Controller", node.name_any())),
                 _ => ("RegisteredNode", format!("Registered Node {} in Controller", node.name_any())),
@@ -122,7 +124,7 @@ impl Controller {
     }
 
     async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
-        let Some(mut node) = self.nodes.informer().get(&key).map(Arc::unwrap_or_clone) else { return Ok(Next::Done) };
+        let Some(mut node) = self.nodes.informer().get(&key) else { return Ok(Next::Done) };
         let lease = self.leases.get(&Key::new(LEASE_NAMESPACE, &key.name));
         let since_heartbeat = self.heartbeats.lock().get(&key.name).map_or(Duration::ZERO, |seen| self.clock.instant() - *seen);
         let is_grace_expired = since_heartbeat >= self.grace;
@@ -133,9 +135,10 @@ impl Controller {
             if live.is_some_and(|live| renew_time(&live) != lease.as_deref().and_then(renew_time)) {
                 return Ok(Next::After(self.period));
             }
-            node.status.get_or_insert_default().conditions = Some(conditions);
-            node = self.objects.update_status(&node).await.inspect_err(|error| self.reset_heartbeats_on_store_outage(error))?;
-            self.recorder.event(&node, EventKind::Normal, "NodeNotReady", format!("Node {key} status is now: NodeNotReady"));
+            Arc::make_mut(&mut node).status.get_or_insert_default().conditions = Some(conditions);
+            let written = self.objects.update_status(node.as_ref()).await;
+            node = Arc::new(written.inspect_err(|error| self.reset_heartbeats_on_store_outage(error))?);
+            self.recorder.event(node.as_ref(), EventKind::Normal, "NodeNotReady", format!("Node {key} status is now: NodeNotReady"));
         }
         // A node whose heartbeats have resumed is about to post its status.
         let is_unhealthy = readiness(&node) == "False" || (readiness(&node) != "True" && is_grace_expired);

@@ -17,8 +17,8 @@ const STEPS: [(u32, usize, usize); 5] = [(0, 0, 100), (15, 90, 500), (30, 450, 1
 
 struct Controller {
     nodes: Informer<Node>,
-    /// The index into [`STEPS`].
-    step: Mutex<usize>,
+    /// The index into [`STEPS`], from the first sync on.
+    step: Mutex<Option<usize>>,
     objects: Objects,
 }
 
@@ -50,8 +50,17 @@ impl Controller {
 
     fn ttl_seconds(&self) -> u32 {
         let mut step = self.step.lock();
-        *step = next_step(*step, self.nodes.len());
-        STEPS[*step].0
+        let current = step.unwrap_or_else(|| self.step_in_use());
+        STEPS[*step.insert(next_step(current, self.nodes.len()))].0
+    }
+
+    /// The highest step that a node has. A new leader continues from it, so that it does not rewrite all nodes where two ranges overlap.
+    fn step_in_use(&self) -> usize {
+        let step_of = |node: &Arc<Node>| {
+            let seconds: u32 = node.annotations().get(ANNOTATION)?.parse().ok()?;
+            STEPS.iter().position(|step| step.0 == seconds)
+        };
+        self.nodes.all().iter().filter_map(step_of).max().unwrap_or(0)
     }
 }
 

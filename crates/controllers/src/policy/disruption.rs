@@ -18,13 +18,14 @@ use kube::ResourceExt;
 use kube::core::{Selector, SelectorExt};
 use tricorn_client::{Change, Clock, EventKind, Index, Informer, Key, Next, Objects, Queue, Recorder, RequestError};
 
-use crate::framework::{Builder, Context, ControllerError, owners, pods};
+use crate::framework::{Builder, Context, ControllerError, labels, owners, pods};
 
 /// How often a budget is counted again if it depends on an owner that is not watched, or could not be counted.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 struct Controller {
     budgets: Informer<PodDisruptionBudget>,
+    budgets_by_selector: Index<PodDisruptionBudget>,
     pods: Informer<Pod>,
     pods_by_label: Index<Pod>,
     scales: scale::Scales,
@@ -36,10 +37,11 @@ struct Controller {
 /// Runs the controller until shutdown.
 pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "disruption").workers(2);
-    let budgets = builder.watches();
+    let (budgets, budgets_by_selector) = (builder.watches(), builder.index(by_selector));
     let this = Arc::new(Controller {
-        scales: scale::Scales::new(&mut builder, &budgets, context.client.clone()),
+        scales: scale::Scales::new(&mut builder, &budgets_by_selector, context.client.clone()),
         budgets,
+        budgets_by_selector,
         pods: builder.reads(),
         pods_by_label: builder.index(pods::by_label),
         objects: context.objects(),
@@ -47,7 +49,7 @@ pub(super) async fn run(context: Context) -> Result<(), ControllerError> {
         clock: context.clock.clone(),
     });
     let controller = this.clone();
-    builder.on_change(&this.pods, move |change: &Change<Pod>, queue: &Queue<Key>| controller.pod_changed(change, queue));
+    builder.on_later_change(&this.pods, move |change: &Change<Pod>, queue: &Queue<Key>| controller.pod_changed(change, queue));
     builder.reconcile(this, Controller::reconcile).await
 }
 
@@ -58,6 +60,19 @@ fn label_selector(budget: &PodDisruptionBudget) -> Option<&LabelSelector> {
 /// An empty selector selects every pod of the namespace, and a missing one none.
 fn selector(budget: &PodDisruptionBudget) -> Option<Selector> {
     label_selector(budget)?.clone().try_into().ok()
+}
+
+/// Index function for [`labels::selecting`].
+fn by_selector(budget: &PodDisruptionBudget) -> Vec<String> {
+    label_selector(budget).map_or_default(|selector| labels::by_required_labels(budget, selector.match_labels.as_ref()))
+}
+
+/// The budgets that select `pod`.
+fn covering(by_selector: &Index<PodDisruptionBudget>, pod: &Pod) -> Vec<Arc<PodDisruptionBudget>> {
+    let mut budgets = labels::selecting(by_selector, pod);
+    budgets.retain(|budget| selector(budget).is_some_and(|selector| selector.matches(pod.labels())));
+    budgets.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
+    budgets
 }
 
 /// Whether two versions of a pod are the same to every budget.
@@ -71,17 +86,13 @@ impl Controller {
         if matches!(change, Change::Updated { old, new } if counts_alike(old, new)) {
             return;
         }
-        let (pod, mut covering) = (change.latest(), Vec::new());
-        for budget in self.budgets.in_namespace(&pod.namespace().unwrap_or_default()) {
-            let Some(selector) = selector(&budget) else { continue };
-            let covers = selector.matches(pod.labels());
-            if covers || change.old().is_some_and(|old| selector.matches(old.labels())) {
-                queue.add(Key::of(&*budget));
-            }
-            covering.extend(covers.then(|| budget.name_any()));
-        }
-        if covering.len() > 1 && !matches!(change, Change::Deleted(_)) {
-            let message = format!("Pod matches multiple PodDisruptionBudgets ({}), so it cannot be evicted", covering.join(", "));
+        let pod = change.latest();
+        let former = change.old().filter(|old| old.labels() != pod.labels()).map_or_default(|old| covering(&self.budgets_by_selector, old));
+        let current = covering(&self.budgets_by_selector, pod);
+        former.iter().chain(&current).for_each(|budget| queue.add(Key::of(budget.as_ref())));
+        if current.len() > 1 && !matches!(change, Change::Deleted(_)) {
+            let names = Vec::from_iter(current.iter().map(|budget| budget.name_any()));
+            let message = format!("Pod matches multiple PodDisruptionBudgets ({}), so it cannot be evicted", names.join(", "));
             self.recorder.event(&**pod, EventKind::Warning, "MultiplePodDisruptionBudgets", message);
         }
     }

@@ -1,14 +1,17 @@
 //! Keeps claims, volumes and VolumeAttributesClasses from being deleted while they are in use. Admission gives each a finalizer; these
 //! controllers add it where it is missing, and remove it from a deleted object once nothing uses that object.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 use kube::ResourceExt;
 use kube::api::ListParams;
+use parking_lot::Mutex;
 use tricorn_client::{Change, Index, Informer, Key, Kind, Next, Objects, Queue, RequestError, volumes};
 
+use crate::framework::own_writes::revision;
 use crate::framework::{Builder, Context, ControllerError, pods};
 
 /// Tells whether objects of one kind are in use.
@@ -53,14 +56,31 @@ impl<U: Usage> Protection<U> {
 
 struct ClaimUsage {
     pods_by_claim: Index<Pod>,
+    last_listing: Mutex<Option<Listing>>,
+}
+
+/// What a list of a namespace's pods showed. All claims that were deleted before it share it.
+struct Listing {
+    namespace: String,
+    revision: u64,
+    /// The claims that any pod named.
+    claims: HashSet<String>,
+}
+
+impl Listing {
+    fn proves_unused(&self, claim: &PersistentVolumeClaim) -> bool {
+        claim.metadata.namespace.as_ref() == Some(&self.namespace)
+            && revision(claim.metadata.resource_version.as_deref()).is_some_and(|deleted| deleted <= self.revision)
+            && !self.claims.contains(&claim.name_any())
+    }
 }
 
 /// Runs the protection of claims until shutdown.
 pub(super) async fn claims(context: Context) -> Result<(), ControllerError> {
     let mut builder = Builder::new(&context, "pvcprotection");
     let pods = builder.reads::<Pod>();
-    builder.on_change(&pods, queue_claims);
-    let usage = ClaimUsage { pods_by_claim: builder.index(pods::by_claim) };
+    builder.on_later_change(&pods, queue_claims);
+    let usage = ClaimUsage { pods_by_claim: builder.index(pods::by_claim), last_listing: Mutex::default() };
     Protection::run(&context, builder, usage).await
 }
 
@@ -82,7 +102,14 @@ impl Usage for ClaimUsage {
             return Ok(true);
         }
         // A pod that the cache has not seen yet may use it.
-        Ok(objects.list::<Pod>(key.namespace(), &ListParams::default()).await?.iter().any(|pod| uses(pod, claim)))
+        if self.last_listing.lock().as_ref().is_some_and(|listing| listing.proves_unused(claim)) {
+            return Ok(false);
+        }
+        let listed = objects.list::<Pod>(key.namespace(), &ListParams::default()).await?;
+        let claims = listed.iter().flat_map(volumes::claim_names).collect();
+        let revision = revision(listed.metadata.resource_version.as_deref()).unwrap_or(0);
+        *self.last_listing.lock() = Some(Listing { namespace: key.namespace, revision, claims });
+        Ok(listed.iter().any(|pod| uses(pod, claim)))
     }
 }
 

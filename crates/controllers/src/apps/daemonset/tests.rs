@@ -61,7 +61,7 @@ async fn a_revision_with_other_bytes_and_another_hash_keeps_its_pods() {
     h.resume();
 
     h.wait_for::<DaemonSet>("web", |set| set.status.as_ref().unwrap().updated_number_scheduled == Some(1)).await;
-    assert_eq!(active_pods(&h).await, [pod]);
+    assert_eq!(Vec::from_iter(active_pods(&h).await.iter().map(Pod::uid)), [pod.uid()]);
     assert_eq!(h.list::<ControllerRevision>().await.len(), 1);
 }
 

@@ -1,5 +1,6 @@
 //! Claims a Deployment's ReplicaSets and executes its plan.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
@@ -7,13 +8,15 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::core::{Selector, SelectorExt};
 use serde_json::json;
-use tricorn_client::{Change, Clock, Deletion, EventKind, Informer, Key, Next, Objects, Recorder, RequestError};
+use tricorn_client::{Change, Clock, Deletion, EventKind, Index, Informer, Key, Next, Objects, Recorder, RequestError};
 
 use super::plan::{Action, plan};
 use super::revisions::{REVISION, ReplicaSets, same_template};
-use super::scaling::size;
+use super::scaling::{is_recreate, size};
 use super::status;
-use crate::framework::owners::{claim_all, claim_candidates, controller_key, controller_of};
+use crate::framework::own_writes::OwnWrites;
+use crate::framework::owners::{claim_all, claim_candidates, controller_key, controller_of, orphans_by_label};
+use crate::framework::pacer::Pacer;
 use crate::framework::{Builder, Context, ControllerError, labels};
 
 /// Deployments that are reconciled at a time.
@@ -25,7 +28,11 @@ struct Controller {
     clock: Clock,
     deployments: Informer<Deployment>,
     sets: Informer<ReplicaSet>,
+    orphans: Index<ReplicaSet>,
     pods: Informer<Pod>,
+    own_writes: OwnWrites<Deployment>,
+    own_set_writes: OwnWrites<ReplicaSet>,
+    pacer: Pacer,
 }
 
 /// Runs the controller until shutdown.
@@ -37,24 +44,29 @@ pub(crate) async fn run(context: Context) -> Result<(), ControllerError> {
         clock: context.clock.clone(),
         deployments: builder.watches(),
         sets: builder.owns("Deployment"),
+        orphans: builder.index(orphans_by_label::<ReplicaSet>),
         pods: builder.reads(),
+        own_writes: OwnWrites::new(&mut builder),
+        own_set_writes: OwnWrites::new(&mut builder),
+        pacer: builder.pacer(),
     });
     // An orphaned ReplicaSet queues the Deployments that could adopt it.
-    let deployments = this.deployments.clone();
-    builder.on_change(&this.sets, move |change, queue| {
+    let by_selector = builder.index(|one: &Deployment| labels::by_required_labels(one, one.spec.selector.match_labels.as_ref()));
+    builder.on_later_change(&this.sets, move |change, queue| {
         let set = change.latest();
         if controller_of(&set.metadata).is_none() {
-            let all = deployments.in_namespace(&set.namespace().unwrap_or_default());
+            let all = labels::selecting(&by_selector, set.as_ref());
             let matching = all.iter().filter(|deployment| selector(deployment).is_some_and(|selector| selector.matches(set.labels())));
             matching.for_each(|deployment| queue.add(Key::of(deployment.as_ref())));
         }
     });
     // A Recreate rollout continues when the last old pod is deleted.
-    let sets = this.sets.clone();
+    let (sets, deployments) = (this.sets.clone(), this.deployments.clone());
     builder.on_change(&this.pods, move |change, queue| {
         if let Change::Deleted(pod) = change
             && let Some(set) = controller_key("ReplicaSet", &pod.metadata).and_then(|key| sets.get(&key))
             && let Some(deployment) = controller_key("Deployment", &set.metadata)
+            && deployments.get(&deployment).is_some_and(|deployment| is_recreate(&deployment))
         {
             queue.add(deployment);
         }
@@ -74,20 +86,33 @@ impl Controller {
             self.recorder.event(deployment.as_ref(), EventKind::Warning, "SelectingAll", text);
             return Ok(Next::Done);
         };
-        let candidates = claim_candidates(&self.sets, deployment.as_ref());
+        let candidates = claim_candidates(&self.orphans, deployment.as_ref(), &deployment.spec.selector);
         let owned = claim_all(&self.objects, candidates, deployment.as_ref(), None, |set| selector.matches(set.labels())).await?;
-        let all_pods: Vec<_> = owned.iter().filter_map(|set| set.uid()).flat_map(|uid| self.pods.controlled_by(&uid)).collect();
-        let sets = ReplicaSets::of(&deployment, owned);
-        let mut latest = deployment.as_ref().clone();
-        for action in plan(&deployment, &sets, &all_pods, self.clock.now()) {
+        if self.own_writes.is_stale(&deployment) || owned.iter().any(|set| self.own_set_writes.is_stale(set)) {
+            return Ok(Next::Done);
+        }
+        // Only a Recreate rollout looks at pods.
+        let uids = owned.iter().filter(|_| is_recreate(&deployment)).filter_map(|set| set.uid());
+        let all_pods: Vec<_> = uids.flat_map(|uid| self.pods.controlled_by(&uid)).collect();
+        let mut actions = plan(&deployment, &ReplicaSets::of(&deployment, owned), &all_pods, self.clock.now());
+        let is_resizing = actions.iter().any(|action| matches!(action, Action::Scale { set, to, .. } if size(set) != *to));
+        if is_resizing {
+            // The resized ReplicaSet queues the Deployment again at once, and that sync writes a status that includes it.
+            actions.retain(|action| !matches!(action, Action::UpdateStatus(_)));
+        }
+        let mut latest = Cow::Borrowed(deployment.as_ref());
+        for action in actions {
             self.execute(&mut latest, action).await?;
         }
-        Ok(Next::earliest([status::requeue_after(&deployment, &latest.status.unwrap_or_default(), self.clock.now())]))
+        if let Cow::Owned(changed) = &latest {
+            self.write_status(changed).await?;
+            self.pacer.synced(&key, 0, !is_resizing);
+        }
+        Ok(Next::earliest([latest.status.as_ref().and_then(|status| status::requeue_after(&deployment, status, self.clock.now()))]))
     }
 
-    /// Executes one action, and updates `deployment` to the version written. Each write is conditional on that version: new conditions
-    /// are derived from the previous ones, so a stale cached status could erase the start of a rollout.
-    async fn execute(&self, deployment: &mut Deployment, action: Action) -> Result<(), RequestError> {
+    /// Executes an action on a ReplicaSet. One on the Deployment only changes `deployment`, so that they all share one write.
+    async fn execute(&self, deployment: &mut Cow<'_, Deployment>, action: Action) -> Result<(), RequestError> {
         let namespace = deployment.metadata.namespace.as_deref();
         match action {
             Action::Create(set) => self.create(deployment, &set).await,
@@ -97,7 +122,7 @@ impl Controller {
                     "metadata": {"annotations": annotations, "resourceVersion": version},
                     "spec": {"replicas": to},
                 });
-                self.objects.merge::<ReplicaSet>(namespace, &set.name_any(), patch).await?;
+                self.own_set_writes.record(&self.objects.merge(namespace, &set.name_any(), patch).await?);
                 self.report_scaling(deployment, &set.name_any(), size(&set), to);
                 Ok(())
             }
@@ -107,26 +132,28 @@ impl Controller {
                     "metadata": {"annotations": annotations, "resourceVersion": version},
                     "spec": {"minReadySeconds": min_ready_seconds},
                 });
-                self.objects.merge::<ReplicaSet>(namespace, &set.name_any(), patch).await.map(|_| ())
+                self.own_set_writes.record(&self.objects.merge(namespace, &set.name_any(), patch).await?);
+                Ok(())
             }
             Action::SetRevision(revision) => {
                 // Through the status subresource, which does not raise the generation.
-                deployment.annotations_mut().insert(REVISION.to_owned(), revision);
-                self.write_status(deployment).await
+                deployment.to_mut().annotations_mut().insert(REVISION.to_owned(), revision);
+                Ok(())
             }
             Action::Delete(set) => {
                 let deletion = Deletion::of_uid(set.uid().unwrap_or_default());
                 self.objects.delete::<ReplicaSet>(namespace, &set.name_any(), &deletion).await
             }
             Action::UpdateStatus(status) => {
-                deployment.status = Some(*status);
-                self.write_status(deployment).await
+                deployment.to_mut().status = Some(*status);
+                Ok(())
             }
         }
     }
 
-    async fn write_status(&self, deployment: &mut Deployment) -> Result<(), RequestError> {
-        *deployment = self.objects.update_status(deployment).await?;
+    /// The write is conditional: new conditions are derived from the previous ones, so a stale status could erase the start of a rollout.
+    async fn write_status(&self, deployment: &Deployment) -> Result<(), RequestError> {
+        self.own_writes.record(&self.objects.update_status(deployment).await?);
         Ok(())
     }
 
@@ -161,7 +188,7 @@ impl Controller {
         let mut updated = deployment.clone();
         let count = updated.status.get_or_insert_default().collision_count.get_or_insert(0);
         *count = count.saturating_add(1);
-        self.write_status(&mut updated).await?;
+        self.write_status(&updated).await?;
         Err(error)
     }
 

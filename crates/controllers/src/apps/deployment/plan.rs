@@ -2,11 +2,12 @@
 //!
 //! A sync scales in one direction only. The next sync continues once the ReplicaSets show the result.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet, ReplicaSetSpec};
+use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 
@@ -40,15 +41,24 @@ pub(super) fn plan(deployment: &Deployment, sets: &ReplicaSets, all_pods: &[Arc<
     if deployment.metadata.deletion_timestamp.is_some() {
         return status_update(deployment, status::calculate(deployment, sets, now));
     }
-    let mut updated = deployment.clone();
-    let conditions = updated.status.get_or_insert_with(Default::default).conditions.get_or_insert_with(Vec::new);
-    status::update_paused_condition(deployment, conditions, now);
+    let updated = with_conditions(deployment, |conditions| status::update_paused_condition(deployment, conditions, now));
     let planner = Planner { stored: deployment, deployment: &updated, sets, now };
     let paused = deployment.spec.paused.unwrap_or(false);
     if paused || planner.is_scaling_event() {
         return planner.scale_only();
     }
     if scaling::is_recreate(deployment) { planner.rollout_recreate(all_pods) } else { planner.rollout_rolling() }
+}
+
+/// The Deployment after `change` to its conditions. It is copied only if they differ.
+fn with_conditions(deployment: &Deployment, change: impl FnOnce(&mut Vec<DeploymentCondition>)) -> Cow<'_, Deployment> {
+    let old = deployment.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let (mut conditions, mut updated) = (old.to_vec(), Cow::Borrowed(deployment));
+    change(&mut conditions);
+    if conditions != old {
+        updated.to_mut().status.get_or_insert_default().conditions = Some(conditions);
+    }
+    updated
 }
 
 fn status_update(deployment: &Deployment, status: DeploymentStatus) -> Vec<Action> {
@@ -77,9 +87,10 @@ impl Planner<'_> {
 
     /// Appends the status update of a rollout. Its Progressing condition names the new ReplicaSet when that is created or first found.
     fn with_rollout_status(&self, actions: Vec<Action>) -> Vec<Action> {
-        let mut deployment = self.deployment.clone();
-        if status::progress_deadline(self.deployment).is_some() {
-            let conditions = deployment.status.get_or_insert_with(Default::default).conditions.get_or_insert_with(Vec::new);
+        let deployment = with_conditions(self.deployment, |conditions| {
+            if status::progress_deadline(self.deployment).is_none() {
+                return;
+            }
             let created = actions.iter().find_map(|action| match action {
                 Action::Create(set) => set.metadata.name.clone(),
                 _ => None,
@@ -92,7 +103,7 @@ impl Planner<'_> {
                 let text = format!("Found new replica set \"{name}\"");
                 set(conditions, condition(PROGRESSING, "True", "FoundNewReplicaSet", text, self.now));
             }
-        }
+        });
         let status = status::of_rollout(&deployment, self.sets, self.now);
         self.finish(actions, status)
     }

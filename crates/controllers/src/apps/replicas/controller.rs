@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use k8s_openapi::api::apps::v1::ReplicaSetStatus;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use tricorn_client::{Key, Next, RequestError};
@@ -30,23 +31,34 @@ async fn reconcile<R: Replicated>(control: Arc<PodControl<R>>, key: Key) -> Resu
     let (owned, now) = (control.claim(&sync).await?, control.clock.now());
     let mut failure = None;
     if sync.may_manage_pods() {
-        let Plan { create, delete } = plan::plan(spec.replicas.unwrap_or(1), &owned, &pods_per_node(&control, set), now);
-        let pod = templates::pod_from(spec.template, &sync.key.namespace, controller_reference(set));
+        let desired = spec.replicas.unwrap_or(1);
+        let may_scale_down = owned.iter().filter(|pod| pods::is_active(pod)).count() > usize::try_from(desired).unwrap_or(0);
+        let on_node = if may_scale_down { pods_per_node(&control, set) } else { HashMap::new() };
+        let Plan { create, delete } = plan::plan(desired, &owned, &on_node, now);
+        let to_create = (0..create).map(|_| templates::pod_from(spec.template, &sync.key.namespace, controller_reference(set))).collect();
         let reason = if create > 0 { "FailedCreate" } else { "FailedDelete" };
-        failure = control.execute(&sync, vec![pod; create], delete).await.err().map(|error| (reason, error));
+        failure = control.execute(&sync, to_create, delete).await.err().map(|error| (reason, error));
     }
     let min_ready_seconds = spec.min_ready_seconds.unwrap_or(0);
     let template_labels = spec.template.metadata.as_ref().and_then(|meta| meta.labels.as_ref());
     let counts = plan::count(&owned, min_ready_seconds, now, |pod: &Pod| template_labels.is_none_or(|wanted| labels::has_all(pod, wanted)));
     let condition = failure.as_ref().map(|(reason, error)| (*reason, error.message()));
-    let updated = set.with_status(plan::status(set.status(), set.meta().generation, &counts, condition, now));
-    if updated != *set {
-        control.objects.update_status(&updated).await?;
+    let old = set.status();
+    let status = set.storable(plan::status(old.clone(), set.meta().generation, &counts, condition, now));
+    // Pods that were just created or deleted are about to change the counts, so the next sync writes the generation with them.
+    let can_wait = sync.has_changed_pods() && has_same_counts(&old, &status);
+    if status != old && !can_wait {
+        control.write_status(&sync, &set.with_status(status)).await?;
     }
     match failure {
         Some((_, error)) => Err(error),
-        None => Ok(control.next(&sync, pods::next_available(&owned, min_ready_seconds, now))),
+        None => Ok(control.end_sync(&sync, owned.len(), pods::next_available(&owned, min_ready_seconds, now))),
     }
+}
+
+/// Whether the conditions and the counts of active pods are the same.
+fn has_same_counts(old: &ReplicaSetStatus, new: &ReplicaSetStatus) -> bool {
+    ReplicaSetStatus { observed_generation: old.observed_generation, terminating_replicas: old.terminating_replicas, ..new.clone() } == *old
 }
 
 /// The active pods on each node, of `set` and of its siblings, such as the other ReplicaSets of its Deployment.

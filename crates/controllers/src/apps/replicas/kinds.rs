@@ -18,13 +18,18 @@ pub(crate) struct Spec<'a> {
 }
 
 /// A kind that keeps a number of identical pods running.
-pub(crate) trait Replicated: Workload + PartialEq {
+pub(crate) trait Replicated: Workload {
     /// The name of its controller's queue.
     const QUEUE: &str;
 
     fn spec(&self) -> Option<Spec<'_>>;
     fn status(&self) -> ReplicaSetStatus;
     fn with_status(&self, status: ReplicaSetStatus) -> Self;
+
+    /// `status` without the fields that this kind lacks.
+    fn storable(&self, status: ReplicaSetStatus) -> ReplicaSetStatus {
+        status
+    }
 }
 
 /// A terminated or terminating orphan would never count as a replica, so it is not adopted.
@@ -87,6 +92,10 @@ impl Replicated for ReplicationController {
 
     fn with_status(&self, status: ReplicaSetStatus) -> Self {
         Self { status: convert_status(&status), ..self.clone() }
+    }
+
+    fn storable(&self, status: ReplicaSetStatus) -> ReplicaSetStatus {
+        ReplicaSetStatus { terminating_replicas: None, ..status }
     }
 }
 

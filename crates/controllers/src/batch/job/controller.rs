@@ -18,7 +18,7 @@ use super::plan::{
 };
 use crate::framework::owners::{controller_of, controller_reference};
 use crate::framework::pod_control::{PodControl, Workload};
-use crate::framework::{Builder, Context, ControllerError, pods, templates};
+use crate::framework::{Builder, Context, ControllerError, parallelize, pods, templates};
 
 /// Jobs that are reconciled at a time.
 const WORKERS: usize = 8;
@@ -52,8 +52,6 @@ struct Controller {
 struct JobState {
     uid: Option<String>,
     backoff_record: BackoffRecord,
-    /// The revision of the last status that was written.
-    written_revision: u64,
 }
 
 /// Runs the controller until shutdown.
@@ -87,10 +85,6 @@ fn is_managed_elsewhere(job: &Job) -> bool {
     job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref()).is_some_and(|by| by != "kubernetes.io/job-controller")
 }
 
-fn revision(job: &Job) -> u64 {
-    job.metadata.resource_version.as_ref().and_then(|version| version.parse().ok()).unwrap_or(0)
-}
-
 impl Controller {
     /// Whether a pod has the finalizer but no Job to count it. A Job that is missing may only not be cached yet, so its pod counts as
     /// an orphan only once it is being deleted.
@@ -108,17 +102,16 @@ impl Controller {
 
     async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
         let control = &self.control;
+        // A stale status would miss pods that the newer one has counted. `begin_sync` waits for that one, and the state must outlast the wait.
         let Some(sync) = control.begin_sync(key.clone()).filter(|sync| !is_managed_elsewhere(&sync.owner)) else {
-            self.states.lock().remove(&key);
+            if control.owners.get(&key).is_none_or(|job| is_managed_elsewhere(&job)) {
+                self.states.lock().remove(&key);
+            }
             return Ok(Next::Done);
         };
         let job = sync.owner.as_ref();
         let known = self.states.lock().get(&key).filter(|known| known.uid == job.metadata.uid).cloned();
         let mut state = known.unwrap_or_else(|| JobState { uid: job.uid(), ..JobState::default() });
-        if revision(job) < state.written_revision {
-            // The cached status is stale, and would miss pods that the newer one has counted. The newer one requeues the Job.
-            return Ok(Next::Done);
-        }
         let is_finished = finished(job).is_some();
         let owned = if is_finished { control.pods.controlled_by(&job.uid().unwrap_or_default()) } else { control.claim(&sync).await? };
         let Plan { status, remove_finalizers, delete, create, requeue_after, events } =
@@ -129,18 +122,16 @@ impl Controller {
             self.states.lock().insert(key.clone(), state);
         }
         if job.status.as_ref() != Some(&status) {
-            let written_revision = revision(&control.objects.update_status(&Job { status: Some(status), ..job.clone() }).await?);
-            if let Some(state) = self.states.lock().get_mut(&key) {
-                state.written_revision = written_revision;
-            }
+            control.write_status(&sync, &Job { status: Some(status), ..job.clone() }).await?;
             for (kind, reason, text) in events {
                 control.recorder.event(job, kind, &reason, text);
             }
         }
-        let released = futures::future::join_all(remove_finalizers.iter().map(|pod| self.remove_finalizer(pod))).await;
+        let this = &self;
+        let released = parallelize::each(remove_finalizers, |pod| async move { this.remove_finalizer(&pod).await }).await;
         released.into_iter().collect::<Result<(), _>>()?;
         control.execute(&sync, create.iter().map(|planned| new_pod(job, planned)).collect(), delete).await?;
-        Ok(control.next(&sync, requeue_after))
+        Ok(control.end_sync(&sync, owned.len(), requeue_after))
     }
 
     async fn remove_finalizer(&self, pod: &Pod) -> Result<(), RequestError> {

@@ -1,6 +1,6 @@
 //! Checks the owners of one object, and deletes it if it is proved to have none.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::api::{DeleteParams, Preconditions};
 use serde_json::json;
 use tracing::debug;
@@ -20,6 +20,13 @@ impl Collector {
             owners.push(self.owner_state(&node, reference).await?);
         }
         let decision = decide(&owners);
+        if decision == Decision::Delete && node.resource.label() == "pods" {
+            // Pods are many, and the precondition proves that the cached version is the latest, so one is read only after a conflict.
+            match self.delete(&node, node.meta(), &owners).await {
+                Err(error) if error.is_conflict() => {}
+                result => return result.map(|()| Next::Done),
+            }
+        }
         if decision != Decision::Keep {
             // The object is read after its owners: an owner that orphaned it has removed its reference by now.
             let Some(latest) = self.api(&node).get(node.name(), uid).await? else { return Ok(Next::Done) };
@@ -27,13 +34,7 @@ impl Collector {
                 return Ok(Next::After(RECHECK_INTERVAL));
             }
             if decision == Decision::Delete {
-                let has_dependents = self.graph.lock().dependents(uid).next().is_some();
-                let params = DeleteParams {
-                    propagation_policy: Some(propagation(&latest, &owners, has_dependents)),
-                    preconditions: Some(Preconditions { uid: latest.uid, resource_version: latest.resource_version }),
-                    ..DeleteParams::default()
-                };
-                self.api(&node).delete(node.name(), &params).await?;
+                self.delete(&node, &latest, &owners).await?;
             } else {
                 let kept = node.owners().iter().zip(&owners).filter(|(_, state)| !state.releases()).map(|(reference, _)| reference);
                 self.patch_metadata(&node, &latest, json!({"ownerReferences": Vec::from_iter(kept)})).await?;
@@ -41,6 +42,17 @@ impl Collector {
         }
         let must_poll = owners.iter().any(|state| matches!(state, OwnerState::Unwatched | OwnerState::Unknown));
         Ok(if must_poll { Next::After(RECHECK_INTERVAL) } else { Next::Done })
+    }
+
+    /// Deletes the object. Conflicts unless `read` is still its latest version.
+    async fn delete(&self, node: &Node, read: &ObjectMeta, owners: &[OwnerState]) -> Result<(), RequestError> {
+        let has_dependents = self.graph.lock().dependents(node.uid()).next().is_some();
+        let params = DeleteParams {
+            propagation_policy: Some(propagation(read, owners, has_dependents)),
+            preconditions: Some(Preconditions { uid: read.uid.clone(), resource_version: read.resource_version.clone() }),
+            ..DeleteParams::default()
+        };
+        self.api(node).delete(node.name(), &params).await
     }
 
     /// The graph is enough to keep a dependent. Only the API server can release it, as long as it serves the owner's kind.

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use tricorn_client::PartialObjectMetadata;
+use kube::Resource;
 
 use super::plan::{FOREGROUND, ORPHAN, is_deleting_with};
 use crate::framework::discovery::ServedResource;
@@ -29,11 +29,22 @@ impl fmt::Display for WorkItem {
     }
 }
 
+/// An object of any kind, so that the graph can share it with the informer that holds it.
+pub(super) trait AnyObject: fmt::Debug + Send + Sync {
+    fn metadata(&self) -> &ObjectMeta;
+}
+
+impl<K: Resource + fmt::Debug + Send + Sync> AnyObject for K {
+    fn metadata(&self) -> &ObjectMeta {
+        self.meta()
+    }
+}
+
 /// An object in the graph.
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     pub(super) resource: Arc<ServedResource>,
-    pub(super) object: Arc<PartialObjectMetadata>,
+    pub(super) object: Arc<dyn AnyObject>,
 }
 
 /// The API group that a reference names. Its version does not matter: all versions serve the same objects.
@@ -43,7 +54,7 @@ pub(super) fn group_of(reference: &OwnerReference) -> &str {
 
 impl Node {
     pub(super) fn meta(&self) -> &ObjectMeta {
-        &self.object.metadata
+        self.object.metadata()
     }
 
     /// Empty for a cluster-scoped object.
@@ -273,7 +284,10 @@ mod tests {
             "namespace": namespace, "name": name, "uid": name, "ownerReferences": Vec::from_iter(owners.iter().map(reference)),
             "finalizers": Vec::from_iter(finalizer), "deletionTimestamp": finalizer.map(|_| "2026-01-01T00:00:00Z"),
         });
-        Node { resource: resource("v1", "ConfigMap"), object: Arc::new(serde_json::from_value(json!({"metadata": metadata})).unwrap()) }
+        Node {
+            resource: resource("v1", "ConfigMap"),
+            object: Arc::new(serde_json::from_value::<tricorn_client::PartialObjectMetadata>(json!({"metadata": metadata})).unwrap()),
+        }
     }
 
     fn collect(uid: &str) -> WorkItem {

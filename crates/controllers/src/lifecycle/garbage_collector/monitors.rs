@@ -1,15 +1,23 @@
-//! Feeds the graph from a metadata watch of every resource that can be deleted, and follows discovery as resources come and go.
+//! Feeds the graph from a watch of every resource that can be deleted, and follows discovery as resources come and go.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{self as core, Endpoints, PersistentVolumeClaim, Pod, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::Resource;
 use tokio::sync::Notify;
 use tracing::{debug, info, warn};
-use tricorn_client::{Change, MetadataInformer, Queue, RequestError, Subscription};
+use tricorn_client::{Change, Informer, MetadataInformer, Queue, RequestError, Subscription};
 
 use super::Collector;
-use super::graph::{Node, WorkItem};
+use super::graph::{AnyObject, Node, WorkItem};
 use crate::framework::Context;
 use crate::framework::discovery::{self, ServedResource};
 
@@ -28,7 +36,9 @@ pub(super) fn is_collected(found: &ServedResource) -> bool {
 
 struct Monitor {
     resource: Arc<ServedResource>,
-    informer: MetadataInformer,
+    synced: Shared<BoxFuture<'static, ()>>,
+    /// Keeps the watch running, if no other controller has one of this resource.
+    _informer: Option<MetadataInformer>,
     subscription: Subscription,
 }
 
@@ -49,14 +59,14 @@ impl Monitors {
         this.refresh().await?;
         let synced = async {
             for monitor in this.running.values().filter(|monitor| !monitor.resource.is_stale) {
-                monitor.informer.synced().await;
+                monitor.synced.clone().await;
             }
         };
         tokio::select! {
             () = synced => {}
             () = this.context.shutdown.cancelled() => {}
             () = this.context.clock.sleep(SYNC_TIMEOUT) => {
-                let unsynced = this.running.iter().filter(|(_, monitor)| !monitor.informer.is_synced());
+                let unsynced = this.running.iter().filter(|(_, monitor)| monitor.synced.clone().now_or_never().is_none());
                 let resources = Vec::from_iter(unsynced.map(|(name, _)| name.as_str())).join(",");
                 warn!(%resources, "timed out listing resources; starting garbage collection without them");
             }
@@ -112,8 +122,29 @@ impl Monitors {
         Ok(())
     }
 
+    /// Other controllers watch the kinds that are numerous or change often, so those need no second watch and no second copy.
     fn watch(&self, resource: Arc<ServedResource>) -> Monitor {
-        let informer = self.context.informers.metadata(&resource.resource);
+        let informers = &self.context.informers;
+        match (resource.resource.api_version.as_str(), resource.resource.plural.as_str()) {
+            ("v1", "pods") => self.subscribe(resource, informers.of::<Pod>()),
+            ("v1", "nodes") => self.subscribe(resource, informers.of::<core::Node>()),
+            ("v1", "services") => self.subscribe(resource, informers.of::<Service>()),
+            ("v1", "endpoints") => self.subscribe(resource, informers.of::<Endpoints>()),
+            ("v1", "persistentvolumeclaims") => self.subscribe(resource, informers.of::<PersistentVolumeClaim>()),
+            ("apps/v1", "deployments") => self.subscribe(resource, informers.of::<Deployment>()),
+            ("apps/v1", "replicasets") => self.subscribe(resource, informers.of::<ReplicaSet>()),
+            ("batch/v1", "jobs") => self.subscribe(resource, informers.of::<Job>()),
+            ("coordination.k8s.io/v1", "leases") => self.subscribe(resource, informers.of::<Lease>()),
+            ("discovery.k8s.io/v1", "endpointslices") => self.subscribe(resource, informers.of::<EndpointSlice>()),
+            _ => {
+                let informer = informers.metadata(&resource.resource);
+                let monitor = self.subscribe(resource, Informer::clone(&informer));
+                Monitor { _informer: Some(informer), ..monitor }
+            }
+        }
+    }
+
+    fn subscribe<K: Resource + AnyObject + 'static>(&self, resource: Arc<ServedResource>, informer: Informer<K>) -> Monitor {
         let defines_resources = matches!(resource.resource.plural.as_str(), "customresourcedefinitions" | "apiservices");
         let discovery_changed = defines_resources.then(|| self.discovery_changed.clone());
         let (collector, queue, watched) = (self.collector.clone(), self.queue.clone(), resource.clone());
@@ -128,6 +159,6 @@ impl Monitors {
                 changed.notify_one();
             }
         });
-        Monitor { resource, informer, subscription }
+        Monitor { resource, synced: async move { informer.synced().await }.boxed().shared(), _informer: None, subscription }
     }
 }

@@ -11,9 +11,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::core::GroupVersion;
 use kube::{Api, Client, ResourceExt};
-use tricorn_client::{Change, Informer, Key, Kind, Queue};
+use tricorn_client::{Change, Index, Informer, Key, Kind, Queue};
 
-use crate::framework::{Builder, owners, pods};
+use crate::framework::{Builder, labels, owners, pods};
 
 /// A cache of one built-in kind of owner.
 struct Cached<K> {
@@ -22,16 +22,18 @@ struct Cached<K> {
 }
 
 impl<K: Kind> Cached<K> {
-    /// An owner that is created or scaled queues the budgets of its namespace.
-    fn new(builder: &mut Builder, budgets: &Informer<PodDisruptionBudget>, replicas: fn(&K) -> Option<i32>) -> Self {
+    /// An owner that is created, scaled or deleted queues the budgets of its pods, and of the pods of its ReplicaSets.
+    fn new(builder: &mut Builder, budgets: &Index<PodDisruptionBudget>, replicas: fn(&K) -> Option<i32>) -> Self {
         let (informer, budgets) = (builder.reads::<K>(), budgets.clone());
-        builder.on_change(&informer, move |change: &Change<K>, queue: &Queue<Key>| {
-            if !matches!(change, Change::Updated { old, new } if replicas(old) == replicas(new)) {
-                budgets
-                    .in_namespace(&change.latest().namespace().unwrap_or_default())
-                    .iter()
-                    .for_each(|budget| queue.add(Key::of(&**budget)));
+        let (sets, pods) = (builder.reads::<ReplicaSet>(), builder.reads::<Pod>());
+        builder.on_later_change(&informer, move |change: &Change<K>, queue: &Queue<Key>| {
+            if budgets.informer().is_empty() || matches!(change, Change::Updated { old, new } if replicas(old) == replicas(new)) {
+                return;
             }
+            let uid = change.latest().uid().unwrap_or_default();
+            let owners = sets.controlled_by(&uid).into_iter().filter_map(|set| set.uid()).chain([uid.clone()]);
+            let affected = owners.flat_map(|uid| pods.controlled_by(&uid)).flat_map(|pod| labels::selecting(&budgets, pod.as_ref()));
+            affected.for_each(|budget| queue.add(Key::of(budget.as_ref())));
         });
         Self { informer, replicas }
     }
@@ -55,7 +57,7 @@ pub(super) struct Scales {
 }
 
 impl Scales {
-    pub(super) fn new(builder: &mut Builder, budgets: &Informer<PodDisruptionBudget>, client: Client) -> Self {
+    pub(super) fn new(builder: &mut Builder, budgets: &Index<PodDisruptionBudget>, client: Client) -> Self {
         Self {
             deployments: Cached::new(builder, budgets, |owner: &Deployment| owner.spec.replicas),
             replica_sets: Cached::new(builder, budgets, |owner: &ReplicaSet| owner.spec.replicas),
