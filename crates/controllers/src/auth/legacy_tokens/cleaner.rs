@@ -10,6 +10,7 @@ use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::civil::Date;
 use k8s_openapi::jiff::tz::Offset;
 use kube::ResourceExt;
+use kube::api::ListParams;
 use serde_json::json;
 use tricorn_client::{Change, Clock, Deletion, Informer, Key, Next, Objects, RequestError};
 use tricorn_pki::LegacyClaims;
@@ -25,7 +26,8 @@ const TRACKING: &str = "kube-apiserver-legacy-service-account-token-tracking";
 struct Controller {
     secrets: Informer<Secret>,
     accounts: Informer<ServiceAccount>,
-    pods: Informer<Pod>,
+    /// Lists pods, which the cleaner's own role does not allow.
+    manager: Objects,
     objects: Objects,
     clock: Clock,
 }
@@ -36,7 +38,7 @@ pub(crate) async fn run(context: Context) -> Result<(), ControllerError> {
     let this = Controller {
         secrets: token_secrets(&context),
         accounts: builder.reads(),
-        pods: builder.reads(),
+        manager: context.objects_of_manager(),
         objects: context.objects(),
         clock: context.clock.clone(),
     };
@@ -53,7 +55,11 @@ impl Controller {
     async fn reconcile(self: Arc<Self>, key: Key) -> Result<Next, RequestError> {
         let Some(secret) = self.secrets.get(&key) else { return Ok(Next::Done) };
         let (today, cutoff) = (date(self.clock.now()), date(self.clock.now() - UNUSED_PERIOD));
-        if is_unused_since(&secret, cutoff) && self.is_generated(&secret) && !self.is_mounted(&key) && self.was_tracked(cutoff).await? {
+        if is_unused_since(&secret, cutoff)
+            && self.is_generated(&secret)
+            && self.was_tracked(cutoff).await?
+            && !self.is_mounted(&key).await?
+        {
             match label_date(&secret, LegacyClaims::INVALID_SINCE_LABEL) {
                 None => {
                     let labels = json!({LegacyClaims::INVALID_SINCE_LABEL: today.to_string()});
@@ -76,9 +82,10 @@ impl Controller {
         self.accounts.get(&account_key(secret)).is_some_and(|account| belongs_to(secret, &account) && lists(&account, &secret.name_any()))
     }
 
-    fn is_mounted(&self, secret: &Key) -> bool {
-        let pods = self.pods.in_namespace(&secret.namespace);
-        pods.iter().any(|pod| tricorn_authz::pod_secret_names(&json!(pod.as_ref())).any(|name| name == secret.name))
+    /// Asks the API server, because cached pods lack the fields that name Secrets.
+    async fn is_mounted(&self, secret: &Key) -> Result<bool, RequestError> {
+        let pods = self.manager.list::<Pod>(secret.namespace(), &ListParams::default()).await?;
+        Ok(pods.iter().any(|pod| tricorn_authz::pod_secret_names(&json!(pod)).any(|name| name == secret.name)))
     }
 
     /// Whether every use since `cutoff` has left a label.
