@@ -4,6 +4,9 @@ use ahash::HashMap;
 
 use crate::cache::NodeInfo;
 
+/// Keys with values.
+type Labels<'a> = Vec<(&'a str, &'a str)>;
+
 /// Items, each filed under the node labels of which a node needs at least one.
 pub(super) struct ByNodeLabel<T> {
     items: Vec<T>,
@@ -14,7 +17,7 @@ pub(super) struct ByNodeLabel<T> {
 
 impl<T> ByNodeLabel<T> {
     /// `labels` returns `None` for an item that needs no particular label.
-    pub(super) fn new(items: Vec<T>, labels: fn(&T) -> Option<Vec<(&str, &str)>>) -> Self {
+    pub(super) fn new(items: Vec<T>, labels: fn(&T) -> Option<Labels<'_>>) -> Self {
         let (mut by_label, mut anywhere) = (HashMap::<String, HashMap<String, Vec<usize>>>::default(), Vec::new());
         for (at, item) in items.iter().enumerate() {
             match labels(item) {
