@@ -1,9 +1,9 @@
-//! Node selectors, node affinity, tolerations and Service selectors. The scheduler and the controllers that place pods themselves must
+//! Node selectors, node affinity and tolerations. The scheduler and the controllers that place pods themselves must
 //! evaluate these in the same way.
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, Service, Taint, Toleration};
+use k8s_openapi::api::core::v1::{Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, Taint, Toleration};
 
 /// The labels of a node.
 pub fn node_labels(node: &Node) -> &BTreeMap<String, String> {
@@ -19,12 +19,6 @@ pub fn matches_node_affinity(pod: &Pod, node: &Node) -> bool {
     let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
     let required = affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
     matches_labels && required.is_none_or(|required| matches_selector(required, node))
-}
-
-/// The Service's selector, if it matches the pod. This runs for every Service of the pod's namespace, so it copies nothing.
-pub fn matching_service_selector<'a>(service: &'a Service, pod: &Pod) -> Option<&'a BTreeMap<String, String>> {
-    let wanted = service.spec.as_ref()?.selector.as_ref()?;
-    wanted.iter().all(|(key, value)| pod.metadata.labels.as_ref().and_then(|labels| labels.get(key)) == Some(value)).then_some(wanted)
 }
 
 /// Whether the node matches any term of a selector.
