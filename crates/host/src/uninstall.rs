@@ -111,7 +111,8 @@ impl Installation {
 
     fn remove_worker_files(&self) -> Result<()> {
         let (kubelet, remover) = (&self.kubelet, self.remover());
-        let shared = ["device-plugins", "plugins/kubernetes.io", "plugins_registry", "pods"].map(|name| kubelet.kubelet_dir.join(name));
+        let shared =
+            ["device-plugins", "plugins/kubernetes.io", "plugins_registry", "pods", "pods-api"].map(|name| kubelet.kubelet_dir.join(name));
         let running = ["checkpoints", "containerd", "runc", "shims"].map(|name| kubelet.run_dir.join(name));
         for dir in shared.iter().chain(&running) {
             remover.unmount_and_remove(dir)?;
