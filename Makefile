@@ -74,10 +74,10 @@ fix: setup-build ## Format, and apply clippy's fixes
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
-bench: setup-run setup-test dist ## Benchmark side by side with Debian's etcd, kube-apiserver, kubelet, kube-proxy and CoreDNS in the same run
+bench: setup-run setup-test dist ## Benchmark side by side with Debian's etcd, upstream's control plane, kubelet, kube-proxy and CoreDNS in the same run
 	upstream=$$(deploy/upstream) && coredns=$$(deploy/conda coredns=1.8.4) && node=$$(deploy/conda kubernetes-node=1.34.3) && \
-	  $(DIST) bench report $${upstream:+--kube-apiserver $$upstream/kube-apiserver --kube-proxy $$upstream/kube-proxy} $${coredns:+--coredns $$coredns/coredns} \
-	    $${node:+--kubelet $$node/kubelet}
+	  $(DIST) bench report $${upstream:+--upstream $$upstream --kube-apiserver $$upstream/kube-apiserver --kube-proxy $$upstream/kube-proxy} \
+	    $${coredns:+--coredns $$coredns/coredns} $${node:+--kubelet $$node/kubelet}
 
 sim: setup-build ## Simulate the store with SEEDS seeds (1000), starting at SEED (1)
 	$(CARGO) run --release --package tricorn-sim -- --seeds $(or $(SEEDS),1000) --seed $(or $(SEED),1)

@@ -127,6 +127,56 @@ async fn api_bench_runs_every_workload() {
 }
 
 #[tokio::test]
+async fn cluster_bench_runs_every_load_and_cleans_up() {
+    let server = SingleServer::start().await;
+    let loads = "pods,anti-affinity,zone-spread,deployments,rolling-update,jobs,daemon-set,stateful-sets,preemption,custom-resources,\
+                 namespace-deletion,config-maps,capacity";
+    let sizes = "--nodes 3 --pods 5 --spread-pods 4 --deployments 2 --replicas 2 --jobs 1 --stateful-sets 1 --objects 8 --watchers 3";
+    let line = format!("bench cluster --output json --loads {loads} {sizes} --kubeconfig {}", server.kubeconfig().display());
+    let output = run_within(TIMEOUT, binary(), &Vec::from_iter(line.split(' ')), &[]).await;
+    let found: Value = serde_json::from_str(&output.ok()).unwrap();
+    let rows = found["ours"].as_array().unwrap();
+    let counts = rows.iter().map(|row| (row["workload"].as_str().unwrap(), row["operations"].as_u64().unwrap()));
+    let expected = [
+        ("nodes", 3),
+        ("pods", 5),
+        ("anti-affinity", 3),
+        ("zone-spread", 4),
+        ("deployments", 4),
+        ("rolling-update", 4),
+        ("jobs", 2),
+        ("daemon-set", 3),
+        ("stateful-sets", 2),
+        ("preemption", 3),
+        ("custom-resources", 16),
+        ("namespace-deletion", 2),
+        ("config-map-create", 8),
+        ("config-map-update", 8),
+        ("config-map-list", 40),
+        ("config-map-watch", 6),
+        ("capacity-create", 5),
+        ("capacity-list", 31),
+        ("capacity-delete", 5),
+    ];
+    assert_eq!(Vec::from_iter(counts), expected);
+    // Each pod is at least created, bound and reported ready.
+    assert!(rows[1]["store_writes"].as_u64().unwrap() >= 15, "{found}");
+    for collection in [
+        "/api/v1/namespaces",
+        "/api/v1/nodes",
+        "/api/v1/pods",
+        "/api/v1/persistentvolumes",
+        "/apis/coordination.k8s.io/v1/leases",
+        "/apis/scheduling.k8s.io/v1/priorityclasses",
+        "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+    ] {
+        let ours = http::Request::get(format!("{collection}?labelSelector=tricorn-bench-run")).body(Vec::new()).unwrap();
+        let left: Value = server.client().await.request(ours).await.unwrap();
+        assert_eq!(left["items"], json!([]), "{collection}");
+    }
+}
+
+#[tokio::test]
 async fn api_bench_runs_the_extension_workloads_and_cleans_up() {
     let server = SingleServer::start().await;
     let line = "bench api --total 40 --clients 4 --lists 2 --output json --workloads webhook,policies,rules,list-converted";

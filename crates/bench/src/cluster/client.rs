@@ -204,7 +204,9 @@ impl ApiClient {
         let mut token = String::new();
         loop {
             let request = Request::get(format!("{selection}&limit={PAGE_SIZE}&continue={token}"));
-            let page: wire::List = wire::decode(&self.call(&request).await?)?;
+            let response = self.send(&request).await?;
+            ensure!(response.status != StatusCode::GONE, Refused(StatusCode::GONE));
+            let page: wire::List = wire::decode(&response.success(&request)?)?;
             page.items.into_iter().try_for_each(&mut visit)?;
             token = page.metadata.continue_token;
             if token.is_empty() {
@@ -254,13 +256,13 @@ impl ApiClient {
     }
 }
 
-/// A server refused to open a watch.
+/// A server refused to open a watch or to continue a list.
 #[derive(Debug)]
 pub(super) struct Refused(pub StatusCode);
 
 impl std::fmt::Display for Refused {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "open a watch: {}", self.0)
+        write!(formatter, "a list or watch was refused: {}", self.0)
     }
 }
 

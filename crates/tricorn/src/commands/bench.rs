@@ -2,6 +2,7 @@
 
 mod api_servers;
 mod client_memory;
+mod cluster;
 mod dns;
 mod impairments;
 mod node;
@@ -16,6 +17,8 @@ use anyhow::{Context, Result};
 use clap::Subcommand;
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use serde::Serialize;
+use tokio_util::sync::CancellationToken;
+use tricorn_bench::cluster::{ClusterArgs, ClusterResults};
 use tricorn_bench::node::{NodeArgs, NodeResults};
 use tricorn_bench::proxy::{ProxyArgs, ProxyResults};
 use tricorn_bench::{api, compare, kv};
@@ -45,6 +48,10 @@ enum Action {
     Kv(kv::KvArgs),
     /// Run workloads against any Kubernetes API server
     Api(api::ApiArgs),
+    /// Run pods and workloads on simulated nodes, on any cluster or on Tricorn beside upstream's control plane
+    ///
+    /// The simulated nodes are tainted and the pods run only on them. With --kubeconfig, all that was created is deleted at the end.
+    Cluster(Box<ClusterArgs>),
     /// Run the same workloads against Tricorn and etcd, in alternating rounds
     Compare(compare::CompareArgs),
     /// Compare the store with etcd: all workloads, failover, maintenance, network delay, packet loss and slow disks
@@ -97,19 +104,27 @@ enum Action {
 impl Args {
     /// Runs the benchmark and prints the results. A signal cancels it, which also stops its servers and deletes their data.
     pub async fn run(self) -> Result<()> {
-        crate::process::signals::shutdown()?
-            .run_until_cancelled(self.measure())
-            .await
-            .context("interrupted before the benchmark finished")?
+        let cancel = crate::process::signals::shutdown()?;
+        // This one handles the signal itself, because it may have to clean up in a cluster that stays.
+        let handles_signal = matches!(self.action, Action::Cluster(_));
+        let measuring = Box::pin(self.measure(&cancel));
+        if handles_signal {
+            return measuring.await;
+        }
+        cancel.run_until_cancelled(measuring).await.context("interrupted before the benchmark finished")?
     }
 
     #[allow(clippy::print_stdout)]
-    async fn measure(self) -> Result<()> {
+    async fn measure(self, cancel: &CancellationToken) -> Result<()> {
         let display = crate::progress::for_stderr();
         let progress = |what: &str| display.step(what);
         let (json, text) = match self.action {
             Action::Kv(args) => render(&kv::run(&args, &progress).await?, kv::KvReport::to_text),
             Action::Api(args) => render(&api::run(&args, &progress).await?, api::ApiReport::to_text),
+            Action::Cluster(args) => {
+                let print = |row: &str| display.note(row);
+                render(&cluster::run(&args, scratch()?.path(), cancel, &progress, &print).await?, ClusterResults::to_text)
+            }
             Action::Compare(args) => render(&compare::run(&args, &progress).await?, compare::Comparison::to_text),
             Action::Stores(args) => {
                 render(&Box::pin(stores::run(&args, scratch()?.path(), &progress)).await?, stores::StoreResults::to_text)

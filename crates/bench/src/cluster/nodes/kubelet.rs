@@ -45,7 +45,10 @@ pub(super) async fn run(fleet: Arc<Fleet>, observer: Observer) {
     let writer = Arc::new(PodWriter { fleet: fleet.clone(), outstanding: Mutex::default(), permits, addresses_used: AtomicU32::new(0) });
     let mut watcher = PodWatcher { selection: PODS.selection("", &selector), writer, observer, steps: JoinSet::new() };
     loop {
-        if let Err(error) = watcher.list_and_watch(&fleet).await {
+        // A resourceVersion that has expired is no error: it only calls for a new list.
+        if let Err(error) = watcher.list_and_watch(&fleet).await
+            && !matches!(error.downcast_ref(), Some(Refused(StatusCode::GONE)))
+        {
             fleet.record(&error);
             sleep(REJECTION_PAUSE).await;
         }
@@ -88,7 +91,6 @@ impl PodWatcher {
                     }
                 }
                 Err(error) => match error.downcast_ref() {
-                    Some(Refused(StatusCode::GONE)) => return Ok(()),
                     Some(Refused(status)) if status.is_client_error() && *status != StatusCode::TOO_MANY_REQUESTS => return Err(error),
                     _ => {}
                 },

@@ -8,7 +8,9 @@ use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, DeleteParams, ListParams, ObjectMeta, PostParams};
 use serde::Serialize;
+use tokio_util::sync::CancellationToken;
 use tricorn_bench::ProgressFn;
+use tricorn_bench::cluster::{ClusterArgs, ClusterResults};
 use tricorn_bench::failover::first_write;
 use tricorn_bench::node::{NodeArgs, NodeResults};
 use tricorn_bench::proxy::{POLICIES, ProxyArgs, ProxyResults, SERVICES};
@@ -17,7 +19,7 @@ use tricorn_testbed::{Cluster, ClusterConfig, Role, Silent, is_root, kill_proces
 use super::api_servers::{self, ApiResults};
 use super::dns::{self, DnsResults};
 use super::stores::{self, StoreResults, percentile};
-use super::{node, proxy};
+use super::{cluster, node, proxy};
 
 /// How long the cluster idles before its memory is measured.
 const IDLE_TIME: Duration = Duration::from_secs(20);
@@ -30,6 +32,10 @@ pub struct Args {
     /// Path of the kube-apiserver to compare with; without it, only Tricorn's API is measured
     #[arg(long)]
     pub kube_apiserver: Option<PathBuf>,
+    /// Directory with the kube-apiserver, kube-scheduler and kube-controller-manager that `bench report` compares the whole control plane
+    /// with; without it, only Tricorn's is measured
+    #[arg(long, value_name = "DIR")]
+    upstream: Option<PathBuf>,
     /// Path of the CoreDNS that `bench report` compares with; without it, only Tricorn's DNS is measured
     #[arg(long)]
     coredns: Option<PathBuf>,
@@ -71,6 +77,8 @@ pub struct Report {
     failover_ms: Vec<f64>,
     /// Kubernetes API workloads.
     api: ApiResults,
+    /// The whole control plane, with simulated nodes.
+    cluster: ClusterResults,
     /// Cluster DNS.
     dns: DnsResults,
     /// Services and NetworkPolicy.
@@ -97,6 +105,7 @@ impl Report {
             self.failover_ms.len()
         );
         let _ = write!(text, "\nKubernetes API\n{}", self.api.to_text());
+        let _ = write!(text, "\nThe control plane, with simulated nodes\n{}", self.cluster.to_text());
         let _ = write!(text, "\nCluster DNS\n{}", self.dns.to_text());
         let _ = write!(text, "\nServices and NetworkPolicy\n{}", self.proxy.to_text());
         let _ = write!(text, "\nPods on a node\n{}", self.node.to_text());
@@ -115,6 +124,9 @@ pub async fn run(args: &Args, dir: &Path, progress: ProgressFn<'_>) -> Result<Re
     }
     let stores = stores::run(args, dir, progress).await?;
     let api = api_servers::run(args, dir, progress).await?;
+    let loads = ClusterArgs { upstream: args.upstream.clone(), etcd: args.etcd.clone(), ..ClusterArgs::default() };
+    // A signal drops this future, which kills the servers.
+    let control_plane = cluster::run(&loads, dir, &CancellationToken::new(), progress, &|_| {}).await?;
     let dns = dns::Args { coredns: args.coredns.clone(), services: dns::SERVICES.into(), duration: args.duration, rounds: args.rounds };
     let dns = dns::run(&dns, dir, progress).await?;
     let proxy =
@@ -136,7 +148,19 @@ pub async fn run(args: &Args, dir: &Path, progress: ProgressFn<'_>) -> Result<Re
     let measured = measure(args, &cluster, progress).await;
     cluster.down().await?;
     let (restarted_seconds, server_rss_bytes, worker_rss_bytes, failover_ms) = measured?;
-    Ok(Report { fresh_seconds, restarted_seconds, server_rss_bytes, worker_rss_bytes, failover_ms, api, dns, proxy, node, stores })
+    Ok(Report {
+        fresh_seconds,
+        restarted_seconds,
+        server_rss_bytes,
+        worker_rss_bytes,
+        failover_ms,
+        api,
+        cluster: control_plane,
+        dns,
+        proxy,
+        node,
+        stores,
+    })
 }
 
 type Measured = (f64, Vec<u64>, Vec<u64>, Vec<f64>);
