@@ -8,6 +8,7 @@ pub mod append;
 pub mod auth;
 pub mod availability;
 pub mod contents;
+pub mod control_plane;
 pub mod corruption;
 pub mod election;
 pub mod hash;
@@ -152,7 +153,7 @@ pub fn all(history: &History, options: &Options) -> Vec<Verdict> {
         unexpected_response::check(history),
         availability::check_with(history, options.availability),
     ];
-    verdicts.into_iter().filter(|verdict| verdict.valid != Validity::NothingToCheck).collect()
+    verdicts.into_iter().chain(control_plane::check(history)).filter(|verdict| verdict.valid != Validity::NothingToCheck).collect()
 }
 
 /// Collects a checker's findings and builds its [`Verdict`].

@@ -17,7 +17,7 @@ use tricorn_jepsen::nemesis::{self, Fault, Schedule, ShuffleBag};
 use tricorn_jepsen::report;
 use tricorn_jepsen::run::{Plan, bounds, run};
 use tricorn_jepsen::target::{ClusterOptions, Program};
-use tricorn_jepsen::workload::{self, Workload};
+use tricorn_jepsen::workload::{self, ControlPlaneOptions, Workload};
 
 /// Run a workload against an etcd-compatible cluster, inject faults, and check the history for anomalies.
 ///
@@ -32,6 +32,7 @@ struct Jepsen {
 const EXAMPLES: &str = "Examples:
   jepsen run --workload register --nemesis partition-halves,kill-leader --seconds 60
   jepsen soak --minutes 60                     cycle through all workloads and faults
+  jepsen soak --workload control-plane --seconds 180 --rate 4
   jepsen run --target etcd --workload append   test etcd instead of Tricorn
   jepsen run --endpoints 10.0.0.1:2379,10.0.0.2:2379 --workload kv
   jepsen run --workload kv --nemesis rolling-upgrade --upgrade-to OTHER
@@ -113,6 +114,8 @@ struct Common {
     /// Subnet of the hosts, A.B.C.0. Concurrent runs need different subnets.
     #[arg(long, default_value = "172.31.0.0")]
     subnet: Ipv4Addr,
+    #[command(flatten)]
+    control_plane: ControlPlaneOptions,
 }
 
 impl Common {
@@ -148,8 +151,8 @@ fn named<T: ?Sized>(names: &str, what: &str, all: Vec<Arc<T>>, name_of: impl Fn(
     names.split(',').map(|name| find(name).with_context(|| format!("unknown {what} {name}: use one of {known}"))).collect()
 }
 
-fn workloads(names: &str) -> Result<Vec<Arc<dyn Workload>>> {
-    named(names, "workload", workload::all(), |workload| workload.name())
+fn workloads(names: &str, common: &Common) -> Result<Vec<Arc<dyn Workload>>> {
+    named(names, "workload", workload::all(&common.control_plane), |workload| workload.name())
 }
 
 fn faults(names: &str) -> Result<Vec<Arc<dyn Fault>>> {
@@ -228,7 +231,7 @@ fn check_saved_run(folder: &Path) -> Result<bool> {
 
 fn list() {
     println!("Workloads:");
-    workload::all().iter().for_each(|workload| println!("  {}", workload.name()));
+    workload::all(&ControlPlaneOptions::default()).iter().for_each(|workload| println!("  {}", workload.name()));
     println!("Faults:");
     nemesis::all().iter().for_each(|fault| println!("  {}", fault.name()));
 }
@@ -246,7 +249,7 @@ async fn command(jepsen: Jepsen) -> Result<bool> {
         Command::Run { common, workload, nemesis, seconds, short, seed } => {
             need_root(&common)?;
             let mut passed = true;
-            for workload in workloads(&workload)? {
+            for workload in workloads(&workload, &common)? {
                 let plan = common.plan(workload, faults(&nemesis)?, seconds, draw(seed))?;
                 let plan = if short { Plan { schedule: Schedule::SHORT, time: Duration::ZERO, ..plan } } else { plan };
                 // `all` means the supported faults, so skipping the others needs no message.
@@ -261,7 +264,7 @@ async fn command(jepsen: Jepsen) -> Result<bool> {
         }
         Command::Soak { common, minutes, seconds, workload, seed } => {
             need_root(&common)?;
-            let chosen = workload.as_deref().map_or_else(|| Ok(workload::all()), workloads)?;
+            let chosen = workload.as_deref().map_or_else(|| Ok(workload::all(&common.control_plane)), |names| workloads(names, &common))?;
             soak(&common, minutes, seconds, &chosen, draw(seed)).await
         }
         Command::Check { folder } => check_saved_run(&folder),
@@ -285,7 +288,7 @@ async fn shutdown_signal() -> Result<()> {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "warn".into());
+    let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "warn,kube_client=error".into());
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     // By default the subscriber honours NO_COLOR.
     if std::io::stderr().is_terminal() { log } else { log.with_ansi(false) }.init();

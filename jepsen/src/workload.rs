@@ -3,6 +3,7 @@
 mod append;
 mod apply;
 mod auth;
+mod control_plane;
 mod controllers;
 mod election;
 mod finalizers;
@@ -19,6 +20,8 @@ mod set;
 mod stream;
 mod vip;
 mod watcher;
+
+pub use control_plane::{ControlPlane, ControlPlaneOptions};
 
 use crate::history::{Pending, Process, Recorder};
 use crate::kv::{Request, Response};
@@ -87,7 +90,7 @@ pub trait Workload: Send + Sync {
 }
 
 /// All workloads.
-pub fn all() -> Vec<Arc<dyn Workload>> {
+pub fn all(control_plane: &ControlPlaneOptions) -> Vec<Arc<dyn Workload>> {
     vec![
         Arc::new(kv::Kv),
         Arc::new(register::Registers),
@@ -107,6 +110,7 @@ pub fn all() -> Vec<Arc<dyn Workload>> {
         Arc::new(controllers::Controllers),
         Arc::new(resource_quota::ResourceQuotas::default()),
         Arc::new(vip::Vip),
+        Arc::new(ControlPlane::new(control_plane.clone())),
     ]
 }
 

@@ -140,8 +140,10 @@ struct Attempt<'a> {
     is_local: bool,
 }
 
-/// Operations that block by design or are not served by the store.
-const BLOCKING_OPERATIONS: [&str; 6] = [
+/// Operations that block by design, are not served by the store, or are too far apart to time a recovery.
+const UNTIMED_OPERATIONS: [&str; 8] = [
+    super::control_plane::REQUEST,
+    super::control_plane::PLANTED,
     "watch",
     super::lock::ACQUIRE,
     super::lock::OBSERVE,
@@ -186,7 +188,7 @@ fn attempts(history: &History) -> Vec<Attempt<'_>> {
     let mut attempts: Vec<Attempt<'_>> = Vec::new();
     let mut open: HashMap<(Process, &str), usize> = HashMap::new();
     for entry in history.entries.iter().filter(|entry| entry.process != Process::Nemesis) {
-        let Some(node) = entry.node.as_deref().filter(|_| !BLOCKING_OPERATIONS.contains(&entry.f.as_str())) else { continue };
+        let Some(node) = entry.node.as_deref().filter(|_| !UNTIMED_OPERATIONS.contains(&entry.f.as_str())) else { continue };
         if entry.phase == Phase::Invoke {
             open.insert((entry.process, &entry.f), attempts.len());
             attempts.push(Attempt {

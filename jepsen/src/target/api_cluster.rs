@@ -55,7 +55,8 @@ pub struct ApiClient {
     pub node: String,
     /// The ConfigMaps that most workloads use.
     pub objects: Api<ConfigMap>,
-    client: kube::Client,
+    /// For requests of any other kind.
+    pub client: kube::Client,
 }
 
 /// The parent of each server's directory for files that must survive a wipe of its data.

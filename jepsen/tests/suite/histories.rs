@@ -3,6 +3,7 @@
 mod append;
 mod auth;
 mod contents;
+mod control_plane;
 mod controllers;
 mod coordination;
 mod election;

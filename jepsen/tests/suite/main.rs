@@ -3,6 +3,7 @@
 
 mod histories;
 mod hung_disk;
+mod planted;
 mod short;
 
 use std::path::{Path, PathBuf};

@@ -14,7 +14,7 @@ use tricorn_jepsen::nemesis::{self, Fault, Schedule};
 use tricorn_jepsen::report;
 use tricorn_jepsen::run::{Plan, run};
 use tricorn_jepsen::target::{ClusterOptions, Program};
-use tricorn_jepsen::workload::{self, RequiredApi, Workload};
+use tricorn_jepsen::workload::{self, ControlPlaneOptions, RequiredApi, Workload};
 use tricorn_testbed::{Disk, is_root};
 
 use crate::binary;
@@ -33,13 +33,13 @@ fn seed() -> u64 {
 }
 
 /// Prints progress past the test harness's output capture, because these tests take minutes.
-fn print_progress(line: &str) {
+pub(super) fn print_progress(line: &str) {
     let mut terminal = std::io::stderr();
     writeln!(terminal, "{line}").unwrap();
 }
 
-/// Runs a workload with the faults that it supports. An error names the directory where the run is kept.
-async fn run_workload(workload: &Arc<dyn Workload>, mut left: Vec<Arc<dyn Fault>>, subnet: Ipv4Addr) -> Result<()> {
+/// Runs a workload with the faults that it supports, each at least once and for at least `time`. An error names the run's directory.
+async fn run_workload(workload: &Arc<dyn Workload>, mut left: Vec<Arc<dyn Fault>>, time: Duration, subnet: Ipv4Addr) -> Result<()> {
     let name = workload.name();
     for members in MEMBERS {
         if left.is_empty() {
@@ -55,9 +55,8 @@ async fn run_workload(workload: &Arc<dyn Workload>, mut left: Vec<Arc<dyn Fault>
         ensure!(!names.is_empty(), "no fault suits {name} with {members} members");
 
         let started = Instant::now();
-        // The run ends as soon as every fault has been injected.
-        let (schedule, time) = (Schedule::SHORT, Duration::ZERO);
-        let plan = Plan { cluster, workload: workload.clone(), faults, schedule, time, processes: PROCESSES, seed: seed() };
+        let plan =
+            Plan { cluster, workload: workload.clone(), faults, schedule: Schedule::SHORT, time, processes: PROCESSES, seed: seed() };
         let dir = tempfile::Builder::new().prefix("jepsen-").tempdir_in("/tmp")?;
         let outcome = match run(plan, &dir.path().join(name)).await {
             Ok(outcome) => outcome,
@@ -77,14 +76,16 @@ async fn run_workload(workload: &Arc<dyn Workload>, mut left: Vec<Arc<dyn Fault>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn registers_and_controllers_with_the_common_faults() {
+async fn registers_controllers_and_the_control_plane_with_the_common_faults() {
     if !is_root() {
         return print_progress("skipped workloads with faults: hosts in network namespaces need root");
     }
-    for workload in workload::all().iter().filter(|workload| ["register", "controllers"].contains(&workload.name())) {
+    let all = workload::all(&ControlPlaneOptions::default());
+    for (name, seconds) in [("register", 0), ("controllers", 0), ("control-plane", 25)] {
+        let workload = all.iter().find(|workload| workload.name() == name).unwrap();
         let faults: Vec<_> = nemesis::all().into_iter().filter(|fault| COMMON_FAULTS.contains(&fault.name())).collect();
         assert_eq!(faults.len(), COMMON_FAULTS.len());
-        run_workload(workload, faults, Ipv4Addr::new(172, 31, 3, 0)).await.unwrap();
+        run_workload(workload, faults, Duration::from_secs(seconds), Ipv4Addr::new(172, 31, 3, 0)).await.unwrap();
     }
 }
 
@@ -98,14 +99,15 @@ async fn every_workload_with_every_fault_that_suits_it() {
     if let Some(why) = Disk::unavailable() {
         print_progress(&format!("skipped power cuts: {why}"));
     }
-    let (api, store): (Vec<_>, Vec<_>) = workload::all().into_iter().partition(|workload| workload.needs() == RequiredApi::Api);
+    let (api, store): (Vec<_>, Vec<_>) =
+        workload::all(&ControlPlaneOptions::default()).into_iter().partition(|workload| workload.needs() == RequiredApi::Api);
     let (first, second) = store.split_at(store.len() / 2);
     let mut lanes = JoinSet::new();
     for (number, workloads) in (0..).zip([api, first.to_vec(), second.to_vec()]) {
         lanes.spawn(async move {
             let mut wrong = Vec::new();
             for workload in workloads {
-                let played = run_workload(&workload, nemesis::all(), Ipv4Addr::new(172, 31, number, 0)).await;
+                let played = run_workload(&workload, nemesis::all(), Duration::ZERO, Ipv4Addr::new(172, 31, number, 0)).await;
                 wrong.extend(played.err().map(|error| format!("{error:#}")));
             }
             wrong
