@@ -32,7 +32,7 @@ struct Jepsen {
 const EXAMPLES: &str = "Examples:
   jepsen run --workload register --nemesis partition-halves,kill-leader --seconds 60
   jepsen soak --minutes 60                     cycle through all workloads and faults
-  jepsen soak --workload control-plane --seconds 180 --rate 4
+  jepsen soak --workload control-plane --seconds 180 --rate 6
   jepsen run --target etcd --workload append   test etcd instead of Tricorn
   jepsen run --endpoints 10.0.0.1:2379,10.0.0.2:2379 --workload kv
   jepsen run --workload kv --nemesis rolling-upgrade --upgrade-to OTHER

@@ -21,14 +21,17 @@ use crate::short::print_progress;
 const MAX_RUNS: u64 = 5;
 const RUN_TIME: Duration = Duration::from_secs(20);
 
-/// Runs the workload, while leadership moves, until the checker of each promise has made a finding with the given words.
-async fn assert_caught(binary: &Path, options: ControlPlaneOptions, mut expected: Vec<(Promise, &str)>, subnet: Ipv4Addr) {
+/// Runs the workload, while leadership moves, until the checker of each promise has made a finding with the given words. Each run tests
+/// only the promises that are left, so that they get all its steps.
+async fn assert_caught(binary: &Path, plants_bugs: bool, mut expected: Vec<(Promise, &str)>, subnet: Ipv4Addr) {
     let mut verdicts: Vec<Verdict> = Vec::new();
     for seed in 1..=MAX_RUNS {
         let program = Program::tricorn(binary);
         let cluster = ClusterOptions { program, members: 3, subnet, flags: Vec::new(), upgrade_to: None, own_disks: false };
         let faults = nemesis::all().into_iter().filter(|fault| fault.name() == "move-leader").collect();
-        let workload = Arc::new(ControlPlane::new(options.clone()));
+        let promises: Vec<Promise> = expected.iter().map(|(promise, _)| *promise).collect();
+        let plant = if plants_bugs { promises.clone() } else { Vec::new() };
+        let workload = Arc::new(ControlPlane::new(ControlPlaneOptions { promises, plant, ..Default::default() }));
         let plan = Plan { cluster, workload, faults, schedule: Schedule::SHORT, time: RUN_TIME, processes: 3, seed };
         let dir = tempfile::Builder::new().prefix("jepsen-").tempdir_in("/tmp").unwrap();
         verdicts = run(plan, dir.path()).await.unwrap().verdicts;
@@ -58,10 +61,8 @@ async fn each_checker_catches_its_faulty_controller() {
         (Promise::Volumes, "is bound to both"),
         (Promise::Budgets, "overdraws"),
         (Promise::Addresses, "shares the pod CIDR"),
-        (Promise::Addresses, "shares the cluster IP"),
     ];
-    let options = ControlPlaneOptions { plant: Promise::ALL.to_vec(), rate: 16, ..Default::default() };
-    assert_caught(&binary(), options, expected, Ipv4Addr::new(172, 31, 8, 0)).await;
+    assert_caught(&binary(), true, expected, Ipv4Addr::new(172, 31, 8, 0)).await;
 }
 
 /// A new leader of 2bc5a2b deletes a cluster-scoped object if it has not yet listed its namespaced owner.
@@ -77,7 +78,6 @@ async fn the_garbage_checker_catches_the_bug_of_2bc5a2b() {
     if folder.is_empty() {
         return print_progress(&format!("skipped the garbage collector of 2bc5a2b: {errors}"));
     }
-    let options = ControlPlaneOptions { promises: vec![Promise::Garbage], ..Default::default() };
     let expected = vec![(Promise::Garbage, "was collected while its owner")];
-    assert_caught(&Path::new(folder.trim()).join("tricorn"), options, expected, Ipv4Addr::new(172, 31, 9, 0)).await;
+    assert_caught(&Path::new(folder.trim()).join("tricorn"), false, expected, Ipv4Addr::new(172, 31, 9, 0)).await;
 }

@@ -73,13 +73,8 @@ impl Generator for Addresses {
         requests
     }
 
-    /// Allocates from a stale view: gives a node the range of another, or frees a Service's address as leaked and gives it out again.
+    /// Gives a node the range of another, from a stale view. No client can make the API server give two Services one address.
     fn planted_bug(&self, view: &State, rng: &mut StdRng) -> Option<Vec<Request>> {
-        if rng.random_bool(0.5) {
-            return Some(vec![new_node(&view.of(Kind::Node).next()?.spec["podCIDRs"], rng)]);
-        }
-        let address = view.within(NAMESPACE, Kind::Service).next()?.spec["clusterIPs"][0].as_str()?;
-        let free = Request { method: "DELETE".into(), path: format!("/apis/networking.k8s.io/v1/ipaddresses/{address}"), body: json!({}) };
-        Some(vec![free, new_service(&json!({"clusterIP": address, "ports": [{"port": 80}]}), rng)])
+        Some(vec![new_node(&view.of(Kind::Node).next()?.spec["podCIDRs"], rng)])
     }
 }
