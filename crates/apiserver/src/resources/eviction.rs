@@ -87,13 +87,13 @@ async fn charge(pipeline: &WritePipeline, context: &RequestContext, pod: &Object
         let message = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
         return Err(Status::custom(500, Reason::Unknown, message, None));
     }
-    let (name, pod_name) = (budget.name(), pod.name());
+    let name = budget.name();
     if allows_unhealthy(budget.value(), pod.value()) {
         return Ok(Some(name.to_owned()));
     }
     let target = Target { handler: &budgets, subresource: "status", namespace: pod.namespace(), name };
     let change = |current: Arc<Object>| async move {
-        let mut new = disrupted(&current, pod_name)?;
+        let mut new = disrupted(&current, pod)?;
         pipeline.track_managed_fields(target, Some(current.value()), &mut new, &WriteParameters::internal());
         Ok(UpdateAction::Put(new))
     };
@@ -143,7 +143,7 @@ fn exhausted(name: &str, status: &Value) -> String {
     }
 }
 
-fn disrupted(budget: &Object, pod: &str) -> Result<Value, Status> {
+fn disrupted(budget: &Object, pod: &Object) -> Result<Value, Status> {
     let (mut new, name) = (budget.value().clone(), budget.name());
     let number = |value: &Value| value.as_i64().unwrap_or(0);
     let status = &new["status"];
@@ -162,7 +162,10 @@ fn disrupted(budget: &Object, pod: &str) -> Result<Value, Status> {
         return Err(budget_violation(exhausted(name, status), 0));
     }
     new["status"]["disruptionsAllowed"] = json!(allowed - 1);
-    new["status"]["disruptedPods"][pod] = json!(object_meta::now().rfc3339());
+    // The controller takes an entry that is older than the pod to be about its predecessor, and the server that created the pod may have a
+    // clock that is ahead. These timestamps sort as text.
+    let now = object_meta::now().rfc3339();
+    new["status"]["disruptedPods"][pod.name()] = json!(now.as_str().max(object_meta::text(pod.value(), "creationTimestamp")));
     if allowed == 1 {
         let seen = new["status"]["observedGeneration"].clone();
         let spent = json!({"type": "DisruptionAllowed", "status": "False", "observedGeneration": seen, "reason": "InsufficientPods", "message": ""});
@@ -200,6 +203,13 @@ mod tests {
         let own = json!({"metadata": {"name": "a", "namespace": "default"}});
         api.create("/api/v1/namespaces/default/pods/a/eviction", &own).await;
         api.stop().await;
+    }
+
+    #[test]
+    fn an_eviction_is_never_recorded_as_older_than_its_pod() {
+        let budget = Object::unstored(json!({"metadata": {"name": "b"}, "status": {"disruptionsAllowed": 2}})).unwrap();
+        let pod = Object::unstored(json!({"metadata": {"name": "a", "creationTimestamp": "2999-01-01T00:00:00Z"}})).unwrap();
+        assert_eq!(disrupted(&budget, &pod).unwrap()["status"]["disruptedPods"]["a"], "2999-01-01T00:00:00Z");
     }
 
     /// Admission lets a kubelet evict only its own pods.
