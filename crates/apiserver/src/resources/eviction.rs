@@ -255,7 +255,10 @@ mod tests {
     fn a_budget_is_charged_only_if_it_is_current_and_allows_a_disruption() {
         let budget = |status: Value| {
             let metadata = json!({"name": "b", "namespace": "n", "generation": 2});
-            disrupted(&Object::unstored(json!({"metadata": metadata, "status": status})).unwrap(), "a")
+            disrupted(
+                &Object::unstored(json!({"metadata": metadata, "status": status})).unwrap(),
+                &Object::unstored(json!({"metadata": {"name": "a"}})).unwrap(),
+            )
         };
         let refused = |status: Value| {
             let err = budget(status).unwrap_err();
