@@ -207,6 +207,8 @@ mod tests {
             let shown = flags::without_secrets(&Cli::command(), &Cli::command().get_matches_from(line));
             assert_eq!(["name", "node-label", "max-pods", "token"].map(|flag| &shown[flag]), ["a", "a=1", "110", "CLASSIFIED"]);
             assert!(!format!("{shown:?}").contains("swordfish"), "{shown:?}");
+            let of_worker = flags::of_worker(&Cli::command(), &shown);
+            assert_eq!(["max-pods", "audit-log-path"].map(|flag| of_worker.contains_key(flag)), [true, false]);
             // A new flag that takes a secret needs `hide_env_values`.
             for (flag, value) in &shown {
                 let is_secret = ["token", "secret", "password", "key", "credentials"].iter().any(|word| flag.ends_with(word));

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, FileTypeExt};
+use std::os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt};
 use std::path::Path;
 use std::time::Duration;
 
@@ -35,5 +35,21 @@ pub(crate) async fn bind(directory: &Path, name: &str) -> io::Result<UnixListene
     for entry in fs::read_dir(directory)?.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_socket())) {
         fs::remove_file(entry.path()).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
     }
-    UnixListener::bind(socket)
+    let listener = UnixListener::bind(&socket)?;
+    // The sockets have no authentication, and the umask or an existing directory may admit other users.
+    fs::set_permissions(&socket, fs::Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[tokio::test]
+    async fn only_its_owner_may_connect_to_a_socket() {
+        let directory = tempfile::tempdir().unwrap();
+        let _listener = bind(directory.path(), "a.sock").await.unwrap();
+        assert_eq!(fs::metadata(directory.path().join("a.sock")).unwrap().permissions().mode() & 0o777, 0o600);
+    }
 }

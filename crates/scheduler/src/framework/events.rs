@@ -55,7 +55,8 @@ impl PodChange<'_> {
 
     /// The same for other nodes than the one that has changed.
     pub(crate) fn may_allow_preemption_elsewhere(&self, rejected: &Template) -> bool {
-        let has_wide_rules = rejected.has_claims || !(rejected.anti_affinity.is_empty() && rejected.spread.is_empty());
+        let has_wide_rules =
+            rejected.has_claims || !(rejected.affinity.is_empty() && rejected.anti_affinity.is_empty() && rejected.spread.is_empty());
         self.old.is_some_and(|old| has_wide_rules || !old.anti_affinity.is_empty()) && self.cache.has_pods_below(rejected.priority)
     }
 

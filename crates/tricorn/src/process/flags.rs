@@ -9,15 +9,28 @@ use clap::{ArgMatches, Command};
 const CLASSIFIED: &str = "CLASSIFIED";
 
 static FLAGS: OnceLock<BTreeMap<String, String>> = OnceLock::new();
+static WORKER_FLAGS: OnceLock<BTreeMap<String, String>> = OnceLock::new();
 
 /// Records the flags of the subcommand that runs.
 pub fn record(command: &Command, matches: &ArgMatches) {
-    FLAGS.get_or_init(|| without_secrets(command, matches));
+    let flags = FLAGS.get_or_init(|| without_secrets(command, matches));
+    WORKER_FLAGS.get_or_init(|| of_worker(command, flags));
 }
 
 /// Each flag's value by its name, without secrets.
 pub fn recorded() -> BTreeMap<String, String> {
     FLAGS.get().cloned().unwrap_or_default()
+}
+
+/// Like [`recorded`], for the kubelet. A user who may read a node's settings need not be allowed to read those of the server on it.
+pub fn recorded_for_worker() -> BTreeMap<String, String> {
+    WORKER_FLAGS.get().cloned().unwrap_or_default()
+}
+
+/// Those of `flags` that an agent has.
+pub fn of_worker(command: &Command, flags: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let names = command.find_subcommand("agent").into_iter().flat_map(Command::get_arguments).filter_map(|flag| flag.get_long());
+    names.filter_map(|name| Some((name.to_owned(), flags.get(name)?.clone()))).collect()
 }
 
 /// The flags of the subcommand in `matches`. A flag is secret if `--help` hides its variable's value, or if it has a URL with credentials.

@@ -94,15 +94,12 @@ impl Controller {
         // Only a Recreate rollout looks at pods.
         let uids = owned.iter().filter(|_| is_recreate(&deployment)).filter_map(|set| set.uid());
         let all_pods: Vec<_> = uids.flat_map(|uid| self.pods.controlled_by(&uid)).collect();
-        let mut actions = plan(&deployment, &ReplicaSets::of(&deployment, owned), &all_pods, self.clock.now());
-        let is_resizing = actions.iter().any(|action| matches!(action, Action::Scale { set, to, .. } if size(set) != *to));
-        if is_resizing {
-            // The resized ReplicaSet queues the Deployment again at once, and that sync writes a status that includes it.
-            actions.retain(|action| !matches!(action, Action::UpdateStatus(_)));
-        }
-        let mut latest = Cow::Borrowed(deployment.as_ref());
-        for action in actions {
-            self.execute(&mut latest, action).await?;
+        let (mut latest, mut is_resizing) = (Cow::Borrowed(deployment.as_ref()), false);
+        for action in plan(&deployment, &ReplicaSets::of(&deployment, owned), &all_pods, self.clock.now()) {
+            // A resized ReplicaSet queues the Deployment again at once, and that sync writes a status that includes it.
+            if !(is_resizing && matches!(action, Action::UpdateStatus(_))) {
+                self.execute(&mut latest, action, &mut is_resizing).await?;
+            }
         }
         if let Cow::Owned(changed) = &latest {
             self.write_status(changed).await?;
@@ -112,7 +109,8 @@ impl Controller {
     }
 
     /// Executes an action on a ReplicaSet. One on the Deployment only changes `deployment`, so that they all share one write.
-    async fn execute(&self, deployment: &mut Cow<'_, Deployment>, action: Action) -> Result<(), RequestError> {
+    /// Sets `is_resizing` if the size of a ReplicaSet has changed, which admission may prevent.
+    async fn execute(&self, deployment: &mut Cow<'_, Deployment>, action: Action, is_resizing: &mut bool) -> Result<(), RequestError> {
         let namespace = deployment.metadata.namespace.as_deref();
         match action {
             Action::Create(set) => self.create(deployment, &set).await,
@@ -122,7 +120,9 @@ impl Controller {
                     "metadata": {"annotations": annotations, "resourceVersion": version},
                     "spec": {"replicas": to},
                 });
-                self.own_set_writes.record(&self.objects.merge(namespace, &set.name_any(), patch).await?);
+                let scaled = self.objects.merge(namespace, &set.name_any(), patch).await?;
+                self.own_set_writes.record(&scaled);
+                *is_resizing |= size(&scaled) != size(&set);
                 self.report_scaling(deployment, &set.name_any(), size(&set), to);
                 Ok(())
             }

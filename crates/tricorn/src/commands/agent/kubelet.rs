@@ -161,7 +161,7 @@ impl Flags {
     pub fn config(self, name: &str, node_ip: IpAddr, data_dir: &Path) -> Result<KubeletConfig> {
         let mut config = KubeletConfig::new(name, node_ip, &data_dir.join("agent"));
         config.version = crate::version::GIT_VERSION.to_owned();
-        config.flags = crate::process::flags::recorded();
+        config.flags = crate::process::flags::recorded_for_worker();
         self.node.apply(&mut config, data_dir)?;
         self.runtime.apply(&mut config, data_dir)?;
         self.resources.apply(&mut config)?;
