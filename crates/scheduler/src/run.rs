@@ -21,6 +21,8 @@ use crate::scheduler::{Outcome, Scheduler, Update};
 
 /// No further pod is scheduled while this many actions are running. The store commits concurrent bindings together.
 const MAX_CONCURRENT_ACTIONS: usize = 128;
+/// How long pods are scheduled before other tasks get a turn. With one pod for each turn, busy controllers would create them faster.
+const TIME_SLICE: Duration = Duration::from_millis(5);
 
 /// What the scheduler needs from the process that runs it.
 #[derive(Clone)]
@@ -110,6 +112,7 @@ async fn schedule(mut updates: UnboundedReceiver<Update>, executor: &Arc<Executo
         existing.extend(updates.try_recv().ok());
     }
     scheduler.load(existing, Instant::now());
+    let mut used = Duration::ZERO;
     loop {
         for _ in 0..updates.len() {
             let Ok(update) = updates.try_recv() else { break };
@@ -135,8 +138,11 @@ async fn schedule(mut updates: UnboundedReceiver<Update>, executor: &Arc<Executo
                 }
                 (pod, outcome)
             });
-            // A long queue must not keep other tasks from running.
-            tokio::task::yield_now().await;
+            used += now.elapsed();
+            if used >= TIME_SLICE {
+                used = Duration::ZERO;
+                tokio::task::yield_now().await;
+            }
             continue;
         }
         if has_capacity && scheduler.end_one_backoff() {

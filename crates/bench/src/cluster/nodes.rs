@@ -37,7 +37,7 @@ pub const NUMBER_LABEL: &str = "tricorn-bench-node";
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// Registrations, and later heartbeats, that are in flight at once.
-const CONCURRENT_NODE_REQUESTS: usize = 64;
+const CONCURRENT_NODE_REQUESTS: usize = 256;
 
 /// What nodes to simulate.
 #[derive(Clone, Debug)]
