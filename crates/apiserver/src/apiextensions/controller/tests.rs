@@ -167,6 +167,8 @@ async fn unchanged_crds_keep_their_handlers() {
     for (plural, kind) in [("crowns", "Crown"), ("tridents", "Trident"), ("shells", "Shell")] {
         fixture.api.create(DEFINITIONS, &definition(plural, kind)).await;
         fixture.desired_status(&format!("{plural}.sea.example")).await;
+        // The handlers follow the cache a moment later, and a request waits for them.
+        assert_eq!(fixture.api.get(&format!("/apis/sea.example/v1/{plural}"), "").await.0, 200);
         seen.push(crowns());
     }
     // The first may predate the status update that established the CRD.
