@@ -19,6 +19,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+use crate::objects::send;
+
 /// Concurrent event writers. The events of one object go to the same writer, which keeps their order.
 const WRITERS: usize = 16;
 /// Events that may wait for a writer; more are dropped, since an event is never worth a stalled controller.
@@ -220,7 +222,7 @@ impl Writer {
             let patch = Patch::Merge(json!({"count": recorded.count, "lastTimestamp": Time(Timestamp::now())}));
             let params = PatchParams { field_manager: self.field_manager.clone(), ..PatchParams::default() };
             match send(&self.client, events.patch(&pending.name(recorded.created), &params, &patch)).await {
-                Ok(()) => return,
+                Ok(_) => return,
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 Err(error) => {
                     debug!(%error, "failed to update an event");
@@ -231,18 +233,13 @@ impl Writer {
         let (created, params) = (Timestamp::now(), PostParams { dry_run: false, field_manager: self.field_manager.clone() });
         let body = serde_json::to_vec(&new_event(&pending, created)).map_err(kube::core::request::Error::SerializeBody);
         match send(&self.client, body.and_then(|body| events.create(&params, body))).await {
-            Ok(()) => {
+            Ok(_) => {
                 self.recorded.insert(aggregation_key, RecordedEvent { created, count: pending.occurrences, first: now, last: now });
             }
             // Not a warning: events are best effort, and a terminating namespace refuses all of them.
             Err(error) => debug!(%error, "failed to create an event"),
         }
     }
-}
-
-/// Sends a request without parsing the object in the response.
-async fn send(client: &kube::Client, request: Result<http::Request<Vec<u8>>, kube::core::request::Error>) -> Result<(), kube::Error> {
-    client.request_text(request.map_err(kube::Error::BuildRequest)?).await.map(drop)
 }
 
 /// Evicts the least recently used half of a full cache. `last` returns when an entry was last used.

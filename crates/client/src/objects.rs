@@ -84,14 +84,9 @@ impl Objects {
         PostParams { dry_run: false, field_manager: Some(self.manager.clone()) }
     }
 
-    /// Sends a request and returns the body of the response.
-    async fn send(&self, request: Result<http::Request<Vec<u8>>, kube::core::request::Error>) -> Result<String, kube::Error> {
-        self.client.request_text(request.map_err(kube::Error::BuildRequest)?).await
-    }
-
     /// Gets one object, or `None` if it does not exist.
     pub async fn get<K: Kind>(&self, namespace: Option<&str>, name: &str) -> Result<Option<K>, RequestError> {
-        let response = self.send(base::<K>(namespace).get(name, &Default::default())).await.and_then(decode);
+        let response = send(&self.client, base::<K>(namespace).get(name, &Default::default())).await.and_then(decode);
         match response.context("get", || describe::<K>(namespace, name)) {
             Ok(object) => Ok(Some(object)),
             Err(error) if error.is_not_found() => Ok(None),
@@ -111,7 +106,8 @@ impl Objects {
     /// Creates the object in its own namespace.
     pub async fn create<K: Kind>(&self, object: &K) -> Result<K, RequestError> {
         let (namespace, name) = namespace_and_name(object);
-        let response = self.send(encode(object).and_then(|body| base::<K>(namespace).create(&self.post(), body))).await.and_then(decode);
+        let response =
+            send(&self.client, encode(object).and_then(|body| base::<K>(namespace).create(&self.post(), body))).await.and_then(decode);
         let name = if name.is_empty() { object.meta().generate_name.as_deref().unwrap_or("") } else { name };
         response.context("create", || describe::<K>(namespace, name))
     }
@@ -138,7 +134,7 @@ impl Objects {
             Some(subresource) => base.replace_subresource(subresource, name, &self.post(), body),
             None => base.replace(name, &self.post(), body),
         });
-        let response = self.send(request).await.and_then(decode);
+        let response = send(&self.client, request).await.and_then(decode);
         response.context(operation, || describe::<K>(namespace, name))
     }
 
@@ -175,19 +171,27 @@ impl Objects {
             Some(subresource) => base.patch_subresource(subresource, name, &params, patch),
             None => base.patch(name, &params, patch),
         };
-        let response = self.send(request).await.and_then(decode);
+        let response = send(&self.client, request).await.and_then(decode);
         let operation = if subresource.is_some() { "patch status of" } else { "patch" };
         response.context(operation, || describe::<K>(namespace, name))
     }
 
     /// Deletes the object. It is no error if the object does not exist.
     pub async fn delete<K: Kind>(&self, namespace: Option<&str>, name: &str, deletion: &Deletion) -> Result<(), RequestError> {
-        let response = self.send(base::<K>(namespace).delete(name, &deletion.params())).await;
+        let response = send(&self.client, base::<K>(namespace).delete(name, &deletion.params())).await;
         match response.context("delete", || describe::<K>(namespace, name)) {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
         }
     }
+}
+
+/// Sends a request and returns the body of the response, unparsed.
+pub(crate) async fn send(
+    client: &kube::Client,
+    request: Result<http::Request<Vec<u8>>, kube::core::request::Error>,
+) -> Result<String, kube::Error> {
+    client.request_text(request.map_err(kube::Error::BuildRequest)?).await
 }
 
 fn base<K: Kind>(namespace: Option<&str>) -> Request {
